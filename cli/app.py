@@ -3,7 +3,7 @@
 Built on argparse, and each verb's module is imported only when it is called: start-up is what a
 user feels. A fresh process that imports the parser took, best of 21 interleaved runs on two busy
 cores: no parser 14 ms, argparse 37, click 8.5 164, typer 0.29 226, cyclopts 5.4 312. The budget of
-`dray --help` is 150 ms; `benchmarks/cli_start.py` measures it.
+`dray --help` is 50 ms; `benchmarks/cli_start.py` measures it.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import gc
 import importlib
 import io
 import os
+import re
 import sys
 from collections.abc import Mapping, Sequence
 from types import ModuleType
@@ -256,7 +257,9 @@ class _Parser(argparse.ArgumentParser):
         """Raise what is wrong with the command line."""
         before, _, wrong = message.partition("argument COMMAND: invalid choice: ")
         if wrong and not before:
-            self._refuse_command(wrong.partition(" (choose from ")[0].strip("'"))
+            self._refuse_command(
+                re.split(r", maybe you meant | \(choose from ", wrong)[0].strip("'")
+            )
         raise UsageError(message, hint=f"see `{self.prog} --help`")
 
     def _refuse_command(self, wrong: str) -> NoReturn:
@@ -289,34 +292,35 @@ class _VerbParser(_Parser):
         return super().parse_known_args(args, namespace)
 
 
-class _Verb:
-    """Stands for the parser of a verb, which is made when it is used: all of them take 20 ms."""
-
-    verb = ""
-
-    def __init__(self, **options: Any) -> None:
-        self._options = options
+class _ProgramParser(_Parser):
+    """The parser of `dray`. It makes parsers only for the verbs named: all of them take 20 ms."""
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        """Make the parser, and parse."""
-        parser = _VerbParser(**self._options)
-        parser.verb = self.verb
-        return parser.parse_known_args(args, namespace)
+        """Add a parser for each argument that may be the verb, and parse."""
+        for word in args:
+            if word in VERBS and word not in self.actions.choices:
+                self.actions.add_parser(word).verb = word
+        return super().parse_known_args(args, namespace)
+
+    def format_help(self) -> str:
+        """Return the help, with a line for each verb."""
+        shown = _Parser(
+            usage=self.format_usage().removeprefix("usage: "),
+            description="Run Compose projects on a cluster of machines.",
+            epilog="`dray COMMAND --help` shows a command's own options.",
+        )
+        _add_common(shown)
+        verbs = shown.add_argument_group("commands")
+        for verb, text in VERBS.items():
+            verbs.add_argument(verb, help=text)
+        return shown.format_help()
 
 
 def _parser() -> _Parser:
-    parser = _Parser(
-        prog="dray",
-        description="Run Compose projects on a cluster of machines.",
-        epilog="`dray COMMAND --help` shows a command's own options.",
-    )
+    parser = _ProgramParser(prog="dray")
     _add_common(parser)
     parser.set_defaults(verb=None)
-    verbs = parser.add_subparsers(
-        title="commands", metavar="COMMAND", dest="verb", parser_class=_Verb
-    )
-    for verb, text in VERBS.items():
-        verbs.add_parser(verb, help=text).verb = verb
+    parser.add_subparsers(metavar="COMMAND", dest="verb", parser_class=_VerbParser)
     return parser
 
 

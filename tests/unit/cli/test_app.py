@@ -72,7 +72,7 @@ def test_help_is_shown(capsys: Capture, verb: str) -> None:
     shown = capsys.readouterr().out
     assert shown.startswith(f"usage: dray {verb}".rstrip())
     if not verb:
-        assert all(f"    {name} " in shown and text in shown for name, text in VERBS.items())
+        assert all(f"\n  {name} " in shown and text in shown for name, text in VERBS.items())
 
 
 def test_help_and_version_as_other_programs_have_them(capsys: Capture) -> None:
