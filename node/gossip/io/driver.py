@@ -48,6 +48,7 @@ ACCEPTED_AT_ONCE_MAX: Final = 16  # likewise, connections: a starved daemon has 
 RECEIVED_BYTES_MAX: Final = 65_536
 CONNECTIONS_MAX: Final = 64  # of its own at a time; beyond it a connect counts as unanswered
 ACCEPTED_MAX: Final = 64  # of peers at a time; further ones are closed at once
+ACCEPT_PAUSE_S: Final = 1.0  # after the kernel has refused to hand over a connection
 PEERS_MAX: Final = 4_096  # whose keys are remembered; beyond it the longest silent one is forgotten
 REQUEST_S: Final = 5.0  # a peer's request and its answer take at most this long
 TICK_S: Final = 0.1
@@ -131,10 +132,9 @@ class Driver:
         self._answers: dict[int, bytes] = {}
         self._peer_keys: OrderedDict[Address, int] = OrderedDict()
         self._is_closed = False
-        self._server: asyncio.Server | None = None
         self._tick: asyncio.TimerHandle | None = None
         self._loop.add_reader(bound, self._drain)
-        self._spawn(self._serve())
+        self._start_accepting()
         self._carry_out(core.start(self._loop.time()))
         self._ticks = 0
         self._read_clock()
@@ -157,8 +157,7 @@ class Driver:
         for timer in self._timers.values():
             timer.cancel()
         self._timers.clear()
-        if self._server is not None:
-            self._server.close()
+        self._loop.remove_reader(self._listening)
         self._listening.close()
         for task in self._tasks:
             task.cancel()
@@ -255,42 +254,47 @@ class Driver:
         if opened is not None:
             self.handle(StreamReceived(effect.to, effect.stream_id, opened.plain))
 
-    async def _serve(self) -> None:
-        self._server = await asyncio.start_server(
-            self._on_accepted, sock=self._listening, backlog=ACCEPTED_AT_ONCE_MAX
-        )
-        # The server has set the kernel's queue to the same number, which is far too few.
-        self._listening.listen(sockets.BACKLOG)
+    def _accept(self) -> None:
+        """Take peers' connections. asyncio's server would leak one that comes while it closes."""
+        for _ in range(ACCEPTED_AT_ONCE_MAX):
+            try:
+                connection, source = self._listening.accept()
+            except (BlockingIOError, ConnectionAbortedError):
+                return
+            except OSError:  # out of files or memory; the socket stays readable
+                self._loop.remove_reader(self._listening)
+                self._loop.call_later(ACCEPT_PAUSE_S, self._start_accepting)
+                return
+            if self._accepted >= ACCEPTED_MAX:
+                connection.close()
+                continue
+            self._accepted += 1
+            self.traffic.accepted += 1
+            peer = Address(source[0], source[1])
+            task = self._spawn(self._answer(-self.traffic.accepted, peer, connection))
+            task.add_done_callback(functools.partial(self._on_answered, connection))
 
-    def _on_accepted(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Take a peer's connection. Called by the server, which holds on to none itself."""
-        if self._accepted >= ACCEPTED_MAX or self._is_closed:
-            writer.close()
-            return
-        self._accepted += 1
-        self.traffic.accepted += 1
-        task = self._spawn(self._answer(-self.traffic.accepted, reader, writer))
-        task.add_done_callback(functools.partial(self._on_answered, writer))
+    def _start_accepting(self) -> None:
+        if not self._is_closed:
+            self._loop.add_reader(self._listening, self._accept)
 
-    def _on_answered(self, writer: asyncio.StreamWriter, _: asyncio.Task[None]) -> None:
+    def _on_answered(self, connection: socket.socket, _: asyncio.Task[None]) -> None:
         """End a peer's connection: also that of a task which was cancelled before it began."""
         self._accepted -= 1
-        writer.close()
+        connection.close()
 
-    async def _answer(
-        self, stream_id: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
+    async def _answer(self, stream_id: int, peer: Address, connection: socket.socket) -> None:
+        connection.setblocking(False)
         try:
             async with asyncio.timeout(REQUEST_S):
-                data = await sockets.read_message(reader)
+                data = await sockets.read_message(connection)
                 opened = self._open(data) if data is not None else None
                 if opened is None:
                     return
-                host, port = writer.get_extra_info("peername")[:2]
-                self.handle(StreamReceived(Address(host, port), stream_id, opened.plain))
+                self.handle(StreamReceived(peer, stream_id, opened.plain))
                 answer = self._answers.pop(stream_id, None)
                 if answer is not None:
-                    await sockets.write_message(writer, self._seal(answer, opened.primary))
+                    await sockets.write_message(connection, self._seal(answer, opened.primary))
         except (OSError, TimeoutError):
             pass  # the peer went away: it will ask again
 

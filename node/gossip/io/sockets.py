@@ -31,6 +31,7 @@ __all__ = [
 # for eight minutes. Linux takes no more than 4,096 unless net.core.somaxconn says so.
 BACKLOG: Final = 4_096
 NICENESS: Final = -10
+PIECE_BYTES: Final = 65_536
 RECEIVE_BUFFER_BYTES: Final = 4_194_304
 _LENGTH: Final = struct.Struct(">I")
 
@@ -87,35 +88,44 @@ def _bound(made: socket.socket, address: Address) -> socket.socket:
     return made
 
 
-async def write_message(writer: asyncio.StreamWriter, data: bytes) -> None:
+async def write_message(connection: socket.socket, data: bytes) -> None:
     """Send one message behind its length."""
-    writer.write(_LENGTH.pack(len(data)) + data)
-    await writer.drain()
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    await asyncio.get_running_loop().sock_sendall(connection, _LENGTH.pack(len(data)) + data)
 
 
-async def read_message(reader: asyncio.StreamReader) -> bytes | None:
+async def read_message(connection: socket.socket) -> bytes | None:
     """Return the next message, or None when there is none, or one that is too long."""
     try:
-        (size,) = _LENGTH.unpack(await reader.readexactly(_LENGTH.size))
+        (size,) = _LENGTH.unpack(await _read(connection, _LENGTH.size))
         if size > STREAM_MESSAGE_BYTES_MAX + SEAL_BYTES:
             return None
-        return await reader.readexactly(size)
-    except (asyncio.IncompleteReadError, OSError):
+        return await _read(connection, size)
+    except (EOFError, OSError):
         return None
+
+
+async def _read(connection: socket.socket, size: int) -> bytes:
+    """Return exactly `size` bytes. Memory grows with what arrives, not with what is announced."""
+    loop, data = asyncio.get_running_loop(), bytearray()
+    while len(data) < size:
+        piece = await loop.sock_recv(connection, min(size - len(data), PIECE_BYTES))
+        if not piece:
+            raise EOFError
+        data += piece
+    return bytes(data)
 
 
 async def probe(to: Address, data: bytes, deadline_s: float) -> tuple[ReachKind, bytes]:
     """Connect, send a message, and return what came of it and the answer if there was one."""
     reach = ReachKind.SILENT
     connecting = socket.socket(_family(to), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-    writer: asyncio.StreamWriter | None = None
     try:
         async with asyncio.timeout(deadline_s):
             await asyncio.get_running_loop().sock_connect(connecting, (to.host, to.port))
             reach = ReachKind.ACCEPTED
-            reader, writer = await asyncio.open_connection(sock=connecting)
-            await write_message(writer, data)
-            answer = await read_message(reader)
+            await write_message(connecting, data)
+            answer = await read_message(connecting)
         if answer is not None:
             return ReachKind.ANSWERED, answer
     except ConnectionRefusedError:
@@ -126,10 +136,7 @@ async def probe(to: Address, data: bytes, deadline_s: float) -> tuple[ReachKind,
         if _is_connected(connecting):
             reach = ReachKind.ACCEPTED
     finally:
-        if writer is not None:
-            writer.close()
-        else:
-            connecting.close()
+        connecting.close()
     return reach, b""
 
 

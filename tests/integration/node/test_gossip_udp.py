@@ -85,28 +85,19 @@ async def test_facts_and_a_death_over_udp() -> None:
         assert a.driver.traffic.dropped == 0
 
 
-async def test_a_connection_that_is_accepted_while_the_driver_closes_is_ended(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Its task is cancelled before the first step, and could not end it itself."""
-    accept, closing = Driver._on_accepted, asyncio.Queue[asyncio.Task[None]]()
-
-    def closes_first(
-        driver: Driver, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        closing.put_nowait(asyncio.create_task(driver.close()))
-        accept(driver, reader, writer)
-
-    monkeypatch.setattr(Driver, "_on_accepted", closes_first)
+@pytest.mark.parametrize("steps", range(8))
+async def test_a_connection_that_is_accepted_while_the_driver_closes_is_ended(steps: int) -> None:
+    """Accepting takes several steps of the event loop; the driver may close after each of them."""
     node = Node("a", (), ())
-    reader, writer = await asyncio.open_connection(node.address.host, node.address.port)
-    try:
+    await sockets.probe(node.address, b"junk", LIMIT_S)  # from now on it accepts
+    with socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as peer:
+        peer.connect_ex((node.address.host, node.address.port))
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        await node.driver.close()
         async with asyncio.timeout(LIMIT_S):
-            assert await reader.read() == b""
-            await (await closing.get())
-    finally:
-        writer.close()
-        await writer.wait_closed()
+            with contextlib.suppress(ConnectionResetError):  # it was still in the kernel's queue
+                assert await asyncio.get_running_loop().sock_recv(peer, 1) == b""
 
 
 async def test_large_facts_are_pulled_by_tcp() -> None:
@@ -165,7 +156,8 @@ async def test_junk_on_the_stream_is_closed() -> None:
             reader, writer = await asyncio.open_connection(a.address.host, a.address.port)
             writer.write(data)
             writer.write_eof()
-            assert await reader.read() == b""
+            with contextlib.suppress(ConnectionResetError):  # closed with the rest unread
+                assert await reader.read() == b""
             writer.close()
         assert a.driver.traffic.dropped >= 1
 
