@@ -313,6 +313,8 @@ def _changes(
     if pairs_old is None or pairs_new is None:
         yield field, _change(path, _shown_field(field, old), _shown_field(field, new))
         return
+    if pairs_old == pairs_new:
+        yield field, _change(path, " ".join(pairs_old), f"{' '.join(pairs_new)} (another order)")
     for key in sorted({*pairs_old, *pairs_new}):
         items = pairs_old.get(key), pairs_new.get(key)
         for inner, change in _item_changes(*items, f"{path}.{key}"):

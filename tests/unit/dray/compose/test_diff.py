@@ -154,3 +154,14 @@ def test_the_projects_own_words() -> None:
     words = {"x-dray": {"policy": "spread"}}
     found = diff_projects(before, project_of(a_config({}, **words)).project)
     assert [str(each) for each in found.changes] == ["x-dray.policy: inherit → spread"]
+
+
+def test_the_same_entries_in_another_order() -> None:
+    """The cluster replaces containers for that, so the diff must not be empty."""
+    before, after = _project({"tmpfs": ["/a", "/b"]}), _project({"tmpfs": ["/b", "/a"]})
+    assert not after.services[0].keeps_tasks_of(before.services[0])
+    (found,) = diff_projects(before, after).services
+    assert found.effect is Effect.REPLACED
+    assert found.changes == (
+        Change("services.web.volumes", "/data /a /b", "/data /b /a (another order)"),
+    )
