@@ -17,10 +17,23 @@ FOLDER: Final = Path(__file__).parents[2] / "docs" / "pictures"
 SIZE: Final = (100, 26)
 WAIT_S: Final = 0.3  # until all that a page asks for is there
 PICTURES: Final = {
+    "projects": "down",
+    "services": "2 down down",
     "tasks": "down enter down down down enter down down",
     "logs": "down enter down down down l",
     "graphs": "down enter down down down u",
+    "explain": "down enter down down down e",
+    "history": "down enter down down down h",
     "revert": "down enter down down down h down V",
+    "secrets": "down colon s e c r e t s enter",
+    "nodes": "4",
+    "events": "5",
+    "jobs": "6",
+    "use": "7",
+    "images": "8",
+    "volumes": "9",
+    "routes": "0",
+    "help": "question_mark",
 }
 """The keys that lead to each picture."""
 _FONT: Final = re.compile(r"@font-face \{.*?\}\s*", re.DOTALL)  # would be fetched from elsewhere
