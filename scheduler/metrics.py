@@ -84,13 +84,13 @@ class Metrics:
         self._store_healthy = Numbers(
             "1 while an etcd server answers and has no alarm", ("server",)
         )
-        self._nodes = Numbers("Nodes by condition, as the leader holds them", ("condition",))
+        self._nodes = Numbers("Nodes by condition, as the leader sees them", ("condition",))
         self._scaled = Numbers(
             "Replicas of services that are scaled automatically: as decided, and the bounds",
             ("project", "service", "number"),
         )
         self._load = Numbers(
-            "What each replica has of what a target of automatic scaling aims at; 1 is right",
+            "Load of each replica, relative to its target of automatic scaling; 1 is on target",
             ("project", "service", "target"),
         )
 

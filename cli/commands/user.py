@@ -67,9 +67,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             metavar="N",
             help="quota: replicas, whatever they reserve",
         )
-    add_format(
-        actions.add_parser("ls", help="list the users; who is not an admin sees only themselves")
-    )
+    add_format(actions.add_parser("ls", help="list the users; only admins see others"))
     remove = actions.add_parser("rm", help="remove users; they lose access at once")
     remove.add_argument("names", nargs="+", metavar="NAME")
 

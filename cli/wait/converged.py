@@ -426,7 +426,7 @@ async def until_ended(
         show(progress.fold(reply.changes))
         if (outcome := progress.outcome()) is not Outcome.PENDING:
             return outcome
-    raise Unavailable("the cluster sends no more news of the project")
+    raise Unavailable("the cluster has stopped reporting on the project")
 
 
 def _end(outcome: Outcome, service: str, limit_s: float) -> tuple[ExitCode, str, Mapping[str, str]]:

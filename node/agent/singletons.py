@@ -209,7 +209,7 @@ class Singletons:
             try:
                 await asyncio.to_thread(self._guard.write, tuple(self._guarded.values()))
             except DrayError as error:  # it goes by what it knows: the tasks end sooner
-                self._log.warning("the guard of singletons is not told", error=str(error))
+                self._log.warning("cannot reach the guard of singletons", error=str(error))
                 return False
             return True
 

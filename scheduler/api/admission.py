@@ -213,7 +213,7 @@ def _token_kind(value: int) -> TokenKind:
         return TokenKind(value)
     except ValueError as error:
         raise InvalidRequest(
-            "for whom the token is, is missing", context={"field": "kind"}
+            "the kind of the token is missing", context={"field": "kind"}
         ) from error
 
 

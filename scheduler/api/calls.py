@@ -356,7 +356,7 @@ def _check_header(snapshot: Snapshot, cluster_id: bytes, version: str) -> None:
     """
     if cluster_id:
         if len(cluster_id) != ID_BYTES:
-            raise InvalidRequest("header.cluster_id has 16 bytes or none")
+            raise InvalidRequest("header.cluster_id must have 16 bytes, or none")
         meant = id_text(cluster_id)
         if meant != snapshot.cluster.cluster_id:
             raise FailedPrecondition(

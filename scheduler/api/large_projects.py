@@ -159,7 +159,7 @@ async def _gathered(first: Any, requests: AsyncIterator[Any]) -> tuple[ProjectSp
     size_bytes = first.ByteSize()
     async for request in requests:
         if request.WhichOneof("message") != "more":
-            raise InvalidRequest("after the first message come parts of the project: `more`")
+            raise InvalidRequest("messages after the first must be `more`")
         size_bytes += request.ByteSize()
         if size_bytes > PROJECT_BYTES_MAX:
             raise ResourceExhausted(

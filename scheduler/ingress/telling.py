@@ -74,7 +74,7 @@ async def tell_proxies(
         except DrayError as error:  # the store is listed again, or a key is missing
             if str(error) != said:
                 said = str(error)
-                log.warning("proxies are not told of changes", error=said)
+                log.warning("cannot send changes to the proxies", error=said)
 
 
 def _is_same(one: Snapshot, other: Snapshot) -> bool:

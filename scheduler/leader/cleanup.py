@@ -94,7 +94,7 @@ async def clean_up(store: Store, mirror: Mirror, *, clock: Clock, log: Logger) -
             snapshot = mirror.snapshot
             for project in leftovers.unfinished(snapshot):
                 await settle(store, project)
-                log.info("change finished", project=project, reason="its writer did not")
+                log.info("change finished", project=project, reason="its writer left it unfinished")
             due = leftovers.due(snapshot, clock.monotonic_s())
             for start in range(0, len(due), PART_KEYS_MAX):
                 part = due[start : start + PART_KEYS_MAX]

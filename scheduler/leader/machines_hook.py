@@ -67,7 +67,7 @@ class MachinesHook:
             try:
                 await self._look()
             except DrayError as error:
-                self._log.warning("machines are not looked at", error=str(error))
+                self._log.warning("cannot check the need for machines", error=str(error))
 
     async def _look(self) -> None:
         memory, now_s = self._memory(), self._clock.monotonic_s()

@@ -61,14 +61,14 @@ async def ask_prometheus(
     except KeyError:
         if not may_ask(host, allowed):
             return Answer(
-                problem=f"{host!r} is no service of the project, and the setting prometheus_hosts "
-                "does not name it"
+                problem=f"{host!r} is not a service of the project, and the setting "
+                "prometheus_hosts does not name it"
             )
         return await _ask_host(url, host, port, target.query)
     if task is None:
         return Answer(problem=f"no replica of {host} serves")
     if is_secure:
-        return Answer(problem=f"services of the project are asked by http, so write http://{host}")
+        return Answer(problem=f"services of the project are reached by http: write http://{host}")
     asked = OpenRelay(connect=PortTarget(TaskTarget(task.task.task_id), port))
     async with relays.open(task.node_id, asked) as relay:
         return await _answered(url, target.query, relay.send, _pieces(relay.output()))

@@ -180,7 +180,7 @@ def _status(task: Task, state: str, of: TaskContext, since_s: float) -> Json:
     }
     reason = task.reason or (report.reason if report else "")
     if state == _UNHEARD:
-        reason = f"nothing comes back from node {task.node_name}"
+        reason = f"node {task.node_name} does not answer"
     if reason and state not in ("complete", "shutdown"):
         found["Err"] = reason
     if report is not None and report.container_id:

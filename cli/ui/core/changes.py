@@ -243,7 +243,9 @@ def start_question(change: Start) -> Question:
 def run_question(change: RunJob) -> Question:
     """Return the question before a job runs."""
     name = f"{change.service.project}/{change.service.service}"
-    return Question(change, f"Run {name} now", ("It is one run more.",), f"{name} is running")
+    return Question(
+        change, f"Run {name} now", ("Its schedule stays as it is.",), f"{name} is running"
+    )
 
 
 def remove_question(change: Remove, services: Mapping[str, Service]) -> Question:

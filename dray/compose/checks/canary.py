@@ -28,7 +28,7 @@ def canary_problems(service: ServiceSpec) -> Iterator[tuple[tuple[str, ...], str
     elif why := only_one(service):
         yield (word,), f"two revisions cannot run side by side: {why}", "remove one of them"
     if len(told.steps) > STEPS_MAX:
-        yield (word, "steps"), f"has {len(told.steps)} entries, {STEPS_MAX} are the most", ""
+        yield (word, "steps"), f"has {len(told.steps)} entries; the limit is {STEPS_MAX}", ""
     elif any(one >= other for one, other in pairwise((0, *told.steps, 101))):
         message = f"{[*told.steps]} are not increasing numbers from 1 to 100"
         yield (word, "steps"), message, "write [5, 25, 50]"

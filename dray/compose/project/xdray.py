@@ -264,7 +264,7 @@ def _check_wholes(place: Place, word: Word) -> None:
         place.problem("must be a list", f"write {word.name}: [{place.value}]"[:80])
         return
     if len(place.value) > LISTS_MAX:
-        place.problem(f"has {len(place.value)} entries, {LISTS_MAX} are the most")
+        place.problem(f"has {len(place.value)} entries; the limit is {LISTS_MAX}")
     for item in place.items():
         _check_number(item, word)
 

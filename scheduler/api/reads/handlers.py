@@ -225,7 +225,7 @@ class Reads:
     async def get_task(self, request: cluster_pb2.GetTaskRequest) -> Answer:
         """Return one task."""
         if len(request.task_id) != ID_BYTES:
-            raise InvalidRequest("task_id has 16 bytes", context={"field": "task_id"})
+            raise InvalidRequest("task_id must have 16 bytes", context={"field": "task_id"})
         state = self._states.current()
         task_id = TaskId(id_text(request.task_id))
         held = state.index.task(task_id)

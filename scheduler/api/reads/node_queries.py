@@ -55,7 +55,7 @@ class NodeQueries:
         """Return what a node's DNS answers for a name, and why."""
         query = from_proto(request.query, DnsQuery, name="query")
         if not query.name:
-            raise InvalidRequest("no name is asked for", context={"field": "query.name"})
+            raise InvalidRequest("the query has no name", context={"field": "query.name"})
         state = self._states.current()
         record = find_node(state.snapshot, request.node) if request.node else _any_ready(state)
         answers = await self._ask(record, OpenRelay(dns=query), DnsAnswer)

@@ -250,16 +250,16 @@ def _check(state: State, query: LogQuery) -> ProjectRecord:
     """Return the project of a query that can be answered."""
     if query.tail is not None and not 0 <= query.tail <= TAIL_MAX:
         raise InvalidRequest(
-            f"the last {query.tail} lines are asked for; it must be 0 to {TAIL_MAX}",
+            f"tail is {query.tail}; it must be from 0 to {TAIL_MAX}",
             context={"field": "query.tail"},
         )
     if len(query.read_to) > POSITIONS_MAX:
         raise InvalidRequest(
-            f"a query has at most {POSITIONS_MAX} attempts that were read before",
+            f"a query may resume at most {POSITIONS_MAX} attempts",
             context={"field": "query.read_to"},
         )
     if query.slots and len(query.services) != 1:
-        raise InvalidRequest("slots need the one service that they are of")
+        raise InvalidRequest("slots need exactly one service")
     project = find_project(state.snapshot, query.project)
     over = {
         run_name(key.service, number)

@@ -149,7 +149,7 @@ class Streams:
     async def _fetch_replies(self, request: Any) -> AsyncIterator[Any]:
         image = from_proto(request.image, ImageFetch, name="image")
         if not image.reference:
-            raise InvalidRequest("an image has a reference", context={"field": "image"})
+            raise InvalidRequest("the image needs a reference", context={"field": "image"})
         node_id = find_node(self._states.current().snapshot, request.node).node_id
         if not image.auth:
             auth = await self._contents.credentials(request.project, registry_of(image.reference))
@@ -249,7 +249,7 @@ class Streams:
         size_bytes = sum(len(word.encode()) for word in start.command)
         if not start.command or size_bytes > _COMMAND_BYTES_MAX:
             raise InvalidRequest(
-                f"a command has 1 to {_COMMAND_BYTES_MAX} bytes, this one has {size_bytes}",
+                f"the command has {size_bytes} bytes; it must have 1 to {_COMMAND_BYTES_MAX}",
                 context={"field": "start.command"},
             )
         held = self._target(start.target)
@@ -312,7 +312,7 @@ class Streams:
         if (volume := options.volume) is not None:
             if options.target != TaskTarget():  # whose project may be another than the volume's
                 raise InvalidRequest(
-                    "a copy is that of a container or of a volume", context={"field": "options"}
+                    "a copy needs a container or a volume", context={"field": "options"}
                 )
             state = self._states.current()
             snapshot = state.snapshot
@@ -332,7 +332,9 @@ class Streams:
     def _image_place(self, opened: Any) -> tuple[NodeId, OpenRelay]:
         image = from_proto(opened.image, ImageIdentity, name="image")
         if not image.reference or not image.image_id:
-            raise InvalidRequest("an image has a reference and an id", context={"field": "image"})
+            raise InvalidRequest(
+                "the image needs a reference and an id", context={"field": "image"}
+            )
         return find_node(self._states.current().snapshot, opened.node).node_id, OpenRelay(
             load_image=image
         )
@@ -486,7 +488,7 @@ async def first_of(requests: AsyncIterator[Any], field: str) -> Any:
     except (StopAsyncIteration, TimeoutError) as error:
         raise InvalidRequest("the stream has no first message") from error
     if first.WhichOneof("message") != field:
-        raise InvalidRequest(f"the first message of the stream is `{field}`")
+        raise InvalidRequest(f"the first message of the stream must be `{field}`")
     return first
 
 
@@ -509,7 +511,7 @@ async def _pump_data(requests: AsyncIterator[Any], relay: Relay) -> None:
                 await relay.end_input()
                 return
             if len(request.data) > CHUNK_BYTES_MAX:
-                raise InvalidRequest(f"a piece has at most {CHUNK_BYTES_MAX} bytes")
+                raise InvalidRequest(f"a piece may have at most {CHUNK_BYTES_MAX} bytes")
             await relay.send(request.data)
 
 
@@ -540,9 +542,9 @@ async def _send_archive(
         if answer.done():
             return
         if request.WhichOneof("message") != "archive":
-            raise InvalidRequest("after the first message come pieces of an archive")
+            raise InvalidRequest("messages after the first must be pieces of an archive")
         if len(request.archive) > CHUNK_BYTES_MAX:
-            raise InvalidRequest(f"a piece has at most {CHUNK_BYTES_MAX} bytes")
+            raise InvalidRequest(f"a piece may have at most {CHUNK_BYTES_MAX} bytes")
         await relay.send(request.archive)
     await relay.end_input()
 

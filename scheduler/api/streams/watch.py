@@ -235,7 +235,7 @@ def _kinds(request: Any) -> frozenset[WatchKind]:
     except ValueError as error:
         raise InvalidRequest(f"{error}: not known to this version of dray") from error
     if not kinds:
-        raise InvalidRequest("a watch names at least one kind", context={"field": "kinds"})
+        raise InvalidRequest("a watch needs at least one kind", context={"field": "kinds"})
     return kinds
 
 

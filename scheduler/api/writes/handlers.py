@@ -410,7 +410,7 @@ def request_id_of(options: types_pb2.WriteOptions) -> RequestId:
     """
     if len(options.request_id) != ID_BYTES:
         raise InvalidRequest(
-            "write.request_id has 16 bytes, new for every intent",
+            "write.request_id must have 16 bytes, and be new for every change",
             context={"field": "write.request_id"},
         )
     return RequestId(id_text(options.request_id))
@@ -443,5 +443,5 @@ def _node_change(request: cluster_pb2.UpdateNodeRequest) -> nodes.NodeChange:
 
 def _task_id(raw: bytes) -> TaskId:
     if len(raw) != ID_BYTES:
-        raise InvalidRequest("a task id has 16 bytes", context={"field": "task_ids"})
+        raise InvalidRequest("a task id must have 16 bytes", context={"field": "task_ids"})
     return TaskId(id_text(raw))

@@ -194,7 +194,7 @@ def pinning_of(
     if spec.dray.volume_loss is VolumeLoss.ACCEPT:
         lost = [pin for pin in pins if is_lost(situation, pin.node_id)]
         if lost:
-            drops = tuple(VerdictDrop(pin, "its node is lost, and so is it") for pin in lost)
+            drops = tuple(VerdictDrop(pin, "it was lost with its node") for pin in lost)
             return Pinning(is_open=True, is_torn=True, verdicts=(*drops, *moved))
     open_keys = tuple(key for key in keys if key not in stored)
     nodes = sorted({pin.node_id for pin in (*pins, *foreign)})

@@ -128,7 +128,7 @@ def unpack_assignment(data: bytes, mod_revision: StoreRevision) -> Assignment:
             for number, gpu_ids in devices.items():
                 tasks[number] = replace(tasks[number], gpu_ids=gpu_ids)
     except (struct.error, ValueError, IndexError) as error:
-        raise DamagedValue(f"{len(data)} bytes that are no assignment: {error}") from error
+        raise DamagedValue(f"{len(data)} bytes that are not an assignment: {error}") from error
     if at != len(data):
         raise DamagedValue(f"an assignment of {at} bytes is followed by {len(data) - at} others")
     return Assignment(

@@ -52,7 +52,7 @@ async def test_a_node_is_asked_to_fetch_an_image(asked: int) -> None:
         with pytest.raises(NotFound, match="n7") as caught:
             await amounts(client, "n7")
         assert "image" not in caught.value.context
-        with pytest.raises(InvalidRequest, match="has a reference"):
+        with pytest.raises(InvalidRequest, match="needs a reference"):
             await amounts(client, "n2", ImageFetch(""))
 
 

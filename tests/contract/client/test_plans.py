@@ -308,5 +308,5 @@ async def test_moves_are_asked_for_once_and_can_be_stopped() -> None:
             await client.update_rebalancing(Write(if_revision=1), stop=True)
         with pytest.raises(InvalidRequest, match="minute of the day"):
             await client.update_rebalancing(settings=RebalanceSettings(until_minute=1_440))
-        with pytest.raises(InvalidRequest, match="to begin and to stop"):
+        with pytest.raises(InvalidRequest, match="start and stop at once"):
             await client.update_rebalancing(start=RebalanceGoal.EVEN, stop=True)

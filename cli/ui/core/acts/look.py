@@ -52,7 +52,7 @@ def to(kind: Kind) -> Callable[[Session, str], None]:
     def act(session: Session, _: str) -> None:
         place = place_of(session, kind)
         if place is None:
-            session.tell("Mark things of one project only", is_bad=True)
+            session.tell("Mark items of one project only", is_bad=True)
         elif kind in (Kind.EXPLAIN, Kind.HISTORY) and not place.service:
             session.tell("Select one service", is_bad=True)
         else:

@@ -159,7 +159,7 @@ def check_node(snapshot: Snapshot, node_id: str, name: str) -> None:
         InvalidRequest: It has no name.
     """
     if not name or len(name) > 63:
-        raise InvalidRequest("a machine has a name of 1 to 63 characters")
+        raise InvalidRequest("a machine's name must have 1 to 63 characters")
     owner = snapshot.node_names.get(name)
     if owner is not None and owner != NodeId(node_id):
         raise AlreadyExists(

@@ -134,8 +134,8 @@ def _credentials(given: Mapping[str, bytes], known: Known) -> dict[str, bytes]:
             raise InvalidRequest(f"{registry[:100]!r} is not a registry host")
         if len(auth) > AUTH_BYTES_MAX:
             raise InvalidRequest(
-                f"the credentials for {registry} have {len(auth)} bytes, {AUTH_BYTES_MAX} are the "
-                "most"
+                f"the credentials for {registry} have {len(auth)} bytes; "
+                f"the limit is {AUTH_BYTES_MAX}"
             )
         found.pop(registry, None)
         if auth:

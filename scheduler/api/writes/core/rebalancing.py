@@ -55,11 +55,11 @@ def update(snapshot: Snapshot, change: Change, call: Call) -> Draft:
     """Begin or stop moves, or change what the cluster moves by itself.
 
     Raises:
-        InvalidRequest: A time of day is none, or moves are to begin and to stop.
+        InvalidRequest: A time of day is none, or moves cannot start and stop at once.
         RevisionConflict: The settings have another revision than `call.if_revision`.
     """
     if change.start is not None and change.stop:
-        raise InvalidRequest("moves are to begin and to stop", context={"field": "stop"})
+        raise InvalidRequest("moves cannot start and stop at once", context={"field": "stop"})
     settings = change.settings
     if settings is not None and not all(
         0 <= minute < _MINUTES for minute in (settings.from_minute, settings.until_minute)

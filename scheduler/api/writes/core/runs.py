@@ -102,8 +102,8 @@ def _check_options(snapshot: Snapshot, project: str, options: RunOptions) -> Non
     size_bytes = sum(len(word.encode()) for word in words)
     if size_bytes > COMMAND_BYTES_MAX:
         raise InvalidRequest(
-            f"the command and its variables have {size_bytes} bytes, {COMMAND_BYTES_MAX} are the "
-            "most",
+            f"the command and its variables have {size_bytes} bytes; "
+            f"the limit is {COMMAND_BYTES_MAX}",
             context={"field": "options"},
         )
     for each in options.environment:

@@ -248,8 +248,8 @@ class _ProjectWrite:
         )
         if len(counters) > COUNTERS_MAX:
             raise ResourceExhausted(
-                f"project {self._project} has had {len(counters)} services, {COUNTERS_MAX} are the "
-                "most",
+                f"project {self._project} has had {len(counters)} services; "
+                f"the limit is {COUNTERS_MAX}",
                 hint="use another project",
             )
         now_unix_s = self._call.now_unix_s
