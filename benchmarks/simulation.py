@@ -7,6 +7,8 @@ though it could have had one, and the CPU time of a world. A broken one is run a
 `./dev.sh test --layer simulation -- --seed N -k 'scheduler and seeds'`. `--runs` keeps what each
 world came to, a line each, so that a long run may be made in parts: those that are in the file are
 not run again, and all of them are reported. `--only one` asks for nothing but the singleton.
+`--story load` runs worlds with a service that is scaled automatically, and `--story return` those
+that even themselves out within their budgets; in both the leader is killed on the way.
 """
 
 from __future__ import annotations
@@ -18,16 +20,21 @@ import json
 import multiprocessing
 import statistics
 import time
+import traceback
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
+from benchmarks.told import about
 from tests.simulation.scheduler.gaps import MISSING_MAX_S
+from tests.simulation.scheduler.test_rebalancing import evened_world
+from tests.simulation.scheduler.test_scaling import scaled_world
 from tests.simulation.scheduler.world import FAULTS_UNTIL_S, SERVICES, world_of
 
 SHOWN_MAX: Final = 20  # broken seeds that are printed with what is broken
 SENTENCE_LENGTH_MAX: Final = 300
+STORIES: Final = {"load": scaled_world, "return": evened_world}
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,20 +66,25 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--runs", type=Path, help="where each world's outcome is kept")
     parser.add_argument("--jobs", type=int, default=2, help="how many processes")
     parser.add_argument("--only", choices=SERVICES, help="the only service that is asked for")
+    parser.add_argument("--story", choices=STORIES, help="instead of faults at random")
     asked = parser.parse_args(arguments)
+    told = about("simulation")
     start_s = time.monotonic()
     runs = _kept(asked.runs)
     known = {run.seed for run in runs}
     seeds = [each for each in range(asked.first, asked.first + asked.seeds) if each not in known]
     # A world makes many objects that stay: to look at them again and again takes an eighth longer.
     with multiprocessing.Pool(asked.jobs, gc.set_threshold, (50_000,)) as pool:
-        for run in pool.imap_unordered(functools.partial(run_seed, only=asked.only), seeds, 4):
+        one = functools.partial(run_seed, only=asked.only, story=asked.story)
+        for run in pool.imap_unordered(one, seeds, 4):
             runs.append(run)
             _keep(asked.runs, run)
     broken = sorted((run for run in runs if run.broken), key=lambda run: run.seed)
     cpu_s = [run.cpu_s for run in runs]
     report = {
+        **told,
         "only": asked.only,
+        "story": asked.story,
         "seeds": len(runs),
         "broken": len(broken),
         "worlds": [asdict(run) for run in broken[:SHOWN_MAX]],
@@ -90,10 +102,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 1 if broken else 0
 
 
-def run_seed(seed: int, only: str | None = None) -> Run:
-    """Run one world, with all services or only one."""
+def run_seed(seed: int, only: str | None = None, story: str | None = None) -> Run:
+    """Run one world: of a story, or with faults, and then with all services or only one."""
     start_s = time.process_time()
-    world = world_of(seed, (only,) if only else SERVICES)
+    try:
+        world = STORIES[story](seed) if story else world_of(seed, (only,) if only else SERVICES)
+    except AssertionError as error:
+        line = traceback.extract_tb(error.__traceback__)[-1].line
+        return Run(seed, (f"{line}: {error}"[:SENTENCE_LENGTH_MAX],), 0.0, 0.0, 0, 0)
     shown = tuple(sentence[:SENTENCE_LENGTH_MAX] for sentence in world.broken[:SHOWN_MAX])
     cpu_s, checker = round(time.process_time() - start_s, 3), world.checker
     missing_s = round(checker.gaps.longest_s, 1)

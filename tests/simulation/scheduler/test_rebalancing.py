@@ -59,9 +59,14 @@ class _World(SchedulerWorld):
 @pytest.mark.parametrize("seed_number", SEEDS)
 def test_a_returned_node_gets_its_part(seed_number: int) -> None:
     """Within a minute, within the budgets, and no slot is without a task; then nothing is left."""
+    assert evened_world(seed_number).broken == []
 
-    async def main(loop: VirtualLoop) -> None:
-        world = _World(seed_number, loop)
+
+def evened_world(seed: int) -> SchedulerWorld:
+    """Run the world of a seed in which a node returns, and assert that it is evened out."""
+
+    async def main(loop: VirtualLoop) -> SchedulerWorld:
+        world = _World(seed, loop)
         wish = RebalancingRecord(RebalanceSettings(RebalanceMode.ON))
         world.begin()
         world.data.commit(Txn((), (Put(keys.REBALANCING, encode(wish)),)))
@@ -71,7 +76,7 @@ def test_a_returned_node_gets_its_part(seed_number: int) -> None:
         world.at(LOST_AT_S, victim.power_off)
         await world.until(BACK_AT_S)
         victim.power_on()
-        killed = seed_number % 2 == 0
+        killed = seed % 2 == 0
         while world.now_s() < BACK_AT_S + LIMIT_S and not world.broken:
             await world.until(world.now_s() + 0.05, 0.05)
             disturbed = world.disturbed()
@@ -96,5 +101,6 @@ def test_a_returned_node_gets_its_part(seed_number: int) -> None:
         assert world.moves().run == run, "a second look has found something"
         assert world.checker.not_as_asked() == []
         world.end()
+        return world
 
-    run_virtual(main)
+    return run_virtual(main)

@@ -51,9 +51,14 @@ class _Scaled:
 @pytest.mark.parametrize("number", range(2))
 def test_replicas_follow_the_load(number: int) -> None:
     """Up at once, down after five minutes; not a change more, whoever leads."""
+    assert scaled_world(number).broken == []
 
-    async def main(loop: VirtualLoop) -> None:
-        scaled = _Scaled(number, loop)
+
+def scaled_world(seed: int) -> SchedulerWorld:
+    """Run the world of a seed under a load that rises and falls, and assert that it follows."""
+
+    async def main(loop: VirtualLoop) -> SchedulerWorld:
+        scaled = _Scaled(seed, loop)
         world = scaled.world
         world.begin()
         scaled_by_load = ServiceExtensions(autoscale=BOUNDS)
@@ -72,6 +77,6 @@ def test_replicas_follow_the_load(number: int) -> None:
         assert scaled.decided == [2, 5, 8, 2]
         assert not world.checker.not_as_asked()
         world.end()
-        assert world.broken == []
+        return world
 
-    run_virtual(main)
+    return run_virtual(main)
