@@ -10,7 +10,6 @@ __all__ = ["PACKAGES", "Distribution", "distribution"]
 
 PACKAGES: Final = {  # of Debian, for what the node daemon calls
     "bridge": "iproute2",
-    "conntrack": "conntrack",
     "ip": "iproute2",
     "iptables": "iptables",
     "modprobe": "kmod",
@@ -19,7 +18,6 @@ PACKAGES: Final = {  # of Debian, for what the node daemon calls
 _USUAL: Final = {
     **PACKAGES,
     "chronyd": "chrony",
-    "conntrack": "conntrack-tools",
     "dockerd": "docker",
     "etcd": "etcd",
 }

@@ -10,7 +10,7 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
-from dray.machine.tools import CommandFailed, run_tool
+from dray.machine.tools import CommandFailed
 from dray.node.network.core.observed import set_elements, table_chains
 from dray.node.network.core.table.ruleset import (
     ARRIVED,
@@ -19,12 +19,12 @@ from dray.node.network.core.table.ruleset import (
     tracking_timeouts,
 )
 from dray.node.network.core.table.state import TableState
+from dray.node.network.core.tracked_flows import FlowFilter
+from dray.node.network.linux.conntrack import delete_flows
 from dray.node.network.linux.nft import Nft
 
-__all__ = ["FLOWS_PER_CALL_MAX", "Firewall"]
+__all__ = ["Firewall"]
 
-FLOWS_PER_CALL_MAX: Final = 500  # commands for one run of conntrack
-_TRIES: Final = 3  # of one run, which fails when an entry expires meanwhile
 # States of TCP connections as nft names them; two of the kernel's settings have other names.
 _STATES: Final = (
     "syn_sent", "syn_recv", "established", "fin_wait", "close_wait", "last_ack", "time_wait",
@@ -134,26 +134,14 @@ class Firewall:
         Raises:
             DrayError: Not all were ended.
         """
-        ends = [f"-D {end} {address}" for address in sorted(addresses) for end in ("-r", "-s")]
-        self._forget(ends)
+        delete_flows(FlowFilter(addresses))
 
     def end_datagram_flows(self, ports: Collection[int]) -> None:
         """End the UDP flows to newly published ports of the node.
 
         Otherwise a client that was sending before goes on reaching the node itself.
         """
-        self._forget([f"-D -p udp --orig-port-dst {port}" for port in sorted(ports)])
-
-    def _forget(self, commands: list[str]) -> None:
-        for at in range(0, len(commands), FLOWS_PER_CALL_MAX):
-            lines = commands[at : at + FLOWS_PER_CALL_MAX]
-            for left in reversed(range(_TRIES)):
-                try:
-                    run_tool("conntrack", "-R", "/dev/stdin", text="\n".join(lines) + "\n")
-                    break
-                except CommandFailed:
-                    if not left:
-                        raise
+        delete_flows(FlowFilter(udp_ports=ports))
 
     def _listed(self) -> dict[str, str]:
         """Return the rules of every chain of the table; nothing without a table.

@@ -57,26 +57,26 @@ def test_a_machine_in_order() -> None:
     [
         (
             ("ubuntu", "debian"),
-            "apt update && apt install iproute2 conntrack iptables kmod nftables etcd-server "
+            "apt update && apt install iproute2 iptables kmod nftables etcd-server "
             "docker.io && systemctl disable --now etcd",
         ),
         (
             ("fedora",),
-            "dnf install iproute conntrack-tools iptables-nft kmod nftables etcd moby-engine "
+            "dnf install iproute iptables-nft kmod nftables etcd moby-engine "
             "&& systemctl enable --now docker",
         ),
         (
             ("rocky", "rhel", "centos", "fedora"),
-            "dnf install iproute conntrack-tools iptables-nft kmod nftables",
+            "dnf install iproute iptables-nft kmod nftables",
         ),
         (
             ("manjaro", "arch"),
-            "pacman -S iproute2 conntrack-tools iptables kmod nftables etcd docker "
+            "pacman -S iproute2 iptables kmod nftables etcd docker "
             "&& systemctl enable --now docker",
         ),
         (
             ("opensuse-leap", "suse", "opensuse"),
-            "zypper install iproute2 conntrack-tools iptables kmod nftables etcd docker "
+            "zypper install iproute2 iptables kmod nftables etcd docker "
             "&& systemctl enable --now docker",
         ),
     ],

@@ -1,0 +1,96 @@
+"""Finds connections in a dump of the kernel's connection tracking, and writes their deletions.
+
+The formats are those of linux/netfilter/nfnetlink_conntrack.h. A machine may track a million
+connections, so a part of a dump is only taken apart if a wanted value occurs in it.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import struct
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+__all__ = ["DELETE", "DUMP", "IPV4", "FlowFilter", "messages"]
+
+DUMP: Final = 0x101  # types of messages
+DELETE: Final = 0x102
+IPV4: Final = bytes((2, 0, 0, 0))
+"""How the body of each message begins."""
+
+_HEADER: Final = struct.Struct("=IHHII")  # length, type, flags, sequence number, port
+_ATTRIBUTE: Final = struct.Struct("=HH")  # length, type
+_TYPE_BITS: Final = 0x3FFF
+_ORIGINAL, _REPLY, _ID, _ZONE = 1, 2, 12, 18  # attributes of a connection
+_ADDRESSES, _PROTOCOL = 1, 2  # of each of its directions
+_SOURCE: Final = 1  # of its addresses
+_NUMBER, _TARGET_PORT = 1, 3  # of its protocol
+_UDP: Final = bytes((17,))
+_SOURCES: Final = re.compile(b"(?=%b(....))" % re.escape(_ATTRIBUTE.pack(8, _SOURCE)), re.DOTALL)
+_PORTS: Final = re.compile(b"(?=%b(..))" % re.escape(_ATTRIBUTE.pack(6, _TARGET_PORT)), re.DOTALL)
+
+
+class FlowFilter:
+    """Selects the connections from or answered by some addresses, and UDP flows to some ports."""
+
+    def __init__(self, addresses: Iterable[str] = (), udp_ports: Iterable[int] = ()) -> None:
+        """Take IPv4 addresses, and ports as clients name them."""
+        self._addresses = frozenset(ipaddress.IPv4Address(each).packed for each in addresses)
+        self._ports = frozenset(each.to_bytes(2, "big") for each in udp_ports)
+
+    def deletions(self, part: bytes) -> list[bytes]:
+        """Return the body of a `DELETE` for each selected connection in a part of a dump."""
+        if not self._may_be_in(part):
+            return []
+        bodies = (body for _, _, body in messages(part) if self._may_be_in(body))
+        flows = (_attributes(body[len(IPV4) :]) for body in bodies)
+        # With its id, so that a newer connection between the same ports stays.
+        return [
+            IPV4 + b"".join(flow.get(each, b"") for each in (_ORIGINAL, _ID, _ZONE))
+            for flow in flows
+            if _ORIGINAL in flow and self._selects(flow)  # without it a deletion is one of all
+        ]
+
+    def _may_be_in(self, data: bytes) -> bool:
+        pairs = (self._addresses, _SOURCES), (self._ports, _PORTS)
+        return any(wanted and not wanted.isdisjoint(found.findall(data)) for wanted, found in pairs)
+
+    def _selects(self, flow: dict[int, bytes]) -> bool:
+        sources = {_value(flow, each, _ADDRESSES, _SOURCE) for each in (_ORIGINAL, _REPLY)}
+        return bool(sources & self._addresses) or (
+            _value(flow, _ORIGINAL, _PROTOCOL, _NUMBER) == _UDP
+            and _value(flow, _ORIGINAL, _PROTOCOL, _TARGET_PORT) in self._ports
+        )
+
+
+def messages(data: bytes) -> Iterator[tuple[int, int, bytes]]:
+    """Yield type, sequence number and body of the netlink messages in a datagram."""
+    at = 0
+    while at + _HEADER.size <= len(data):
+        length, kind, _, sequence, _ = _HEADER.unpack_from(data, at)
+        yield kind, sequence, data[at + _HEADER.size : at + length]
+        at += _aligned(max(length, _HEADER.size))
+
+
+def _attributes(data: bytes) -> dict[int, bytes]:
+    """Return attributes by type, each with its header and padding."""
+    found, at = {}, 0
+    while at + _ATTRIBUTE.size <= len(data):
+        length, kind = _ATTRIBUTE.unpack_from(data, at)
+        end = at + _aligned(max(length, _ATTRIBUTE.size))
+        found[kind & _TYPE_BITS], at = data[at:end], end
+    return found
+
+
+def _value(attributes: dict[int, bytes], first: int, *below: int) -> bytes:
+    """Return the value of a nested attribute; empty without one."""
+    whole = attributes.get(first)
+    if whole is None:
+        return b""
+    value = whole[_ATTRIBUTE.size : _ATTRIBUTE.unpack_from(whole)[0]]
+    return _value(_attributes(value), *below) if below else value
+
+
+def _aligned(length: int) -> int:
+    return (length + 3) & ~3

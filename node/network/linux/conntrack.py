@@ -1,0 +1,88 @@
+"""Deletes entries of the kernel's connection tracking, over netlink.
+
+Any search walks the kernel's whole hash table, which takes 10 ms on a machine with 24 GiB even when
+it is empty. The `conntrack` tool searches once for each address and direction; this searches once.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import struct
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from dray.errors import Unavailable
+from dray.node.network.core.tracked_flows import DELETE, DUMP, IPV4, FlowFilter, messages
+
+__all__ = ["delete_flows"]
+
+ANSWER_WITHIN_S: Final = 30.0
+AT_ONCE_MAX: Final = 64  # deletions; the socket's buffer has room for an error about each of them
+
+# linux/netlink.h
+_NETLINK_NETFILTER: Final = 12
+_REQUEST, _ACK, _ALL = 1, 4, 0x300
+_ERROR, _DONE = 2, 3
+_HEADER: Final = struct.Struct("=IHHII")  # length, type, flags, sequence number, port
+_STATUS: Final = struct.Struct("=i")
+_PART_BYTES_MAX: Final = 65_536  # the kernel sends at most half of that
+
+
+def delete_flows(wanted: FlowFilter) -> int:
+    """Delete the selected connections; return how many were found.
+
+    Raises:
+        Unavailable: Not all were deleted.
+    """
+    try:
+        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as kernel:
+            kernel.settimeout(ANSWER_WITHIN_S)
+            found = [body for part in _dump(kernel) for body in wanted.deletions(part)]
+            for at in range(0, len(found), AT_ONCE_MAX):
+                _delete(kernel, found[at : at + AT_ONCE_MAX])
+    except OSError as error:
+        raise Unavailable(
+            f"the kernel's connection tracking: {error.strerror or error}",
+            hint="it needs the module nf_conntrack_netlink",
+        ) from error
+    return len(found)
+
+
+def _dump(kernel: socket.socket) -> Iterator[bytes]:
+    kernel.send(_message(DUMP, _ALL, 0, IPV4))
+    while True:
+        part = kernel.recv(_PART_BYTES_MAX)
+        yield part
+        for kind, _, body in messages(part):
+            if kind in (_DONE, _ERROR):
+                _check(body)
+                return
+
+
+def _delete(kernel: socket.socket, bodies: Sequence[bytes]) -> None:
+    """Send deletions. The kernel answers those that fail, and the last one."""
+    last = len(bodies)
+    kernel.send(
+        b"".join(
+            _message(DELETE, _ACK if number == last else 0, number, body)
+            for number, body in enumerate(bodies, 1)
+        )
+    )
+    while True:
+        for _, number, body in messages(kernel.recv(_PART_BYTES_MAX)):
+            _check(body)
+            if number == last:
+                return
+
+
+def _message(kind: int, flags: int, number: int, body: bytes) -> bytes:
+    return _HEADER.pack(_HEADER.size + len(body), kind, _REQUEST | flags, number, 0) + body
+
+
+def _check(answer: bytes) -> None:
+    """Raise the kernel's error, unless it says that a connection has ended meanwhile."""
+    number = -_STATUS.unpack_from(answer)[0]
+    if number not in (0, errno.ENOENT):
+        raise OSError(number, os.strerror(number))
