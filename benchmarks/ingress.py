@@ -1,16 +1,17 @@
 """Measures the cluster's proxies. Prints JSON.
 
 `python -m benchmarks.ingress [--operations N]` (as root, with `caddy`, `pebble` and `wrk`) brings
-up three nodes of the lab and a client:
+up five nodes of the lab and a client:
 
 - certificate: from the end of `dray up` until every node shows a valid one of an ACME server.
 - load: 200 requests a second to two nodes over HTTPS, each on a connection that was used before,
-  while the service is replaced, grown and shrunk, a node is drained, and another one loses power.
+  while the service is replaced, grown and shrunk, another node is drained, and loses power.
   No request is repeated.
 - beside: `wrk` asks the proxy of a node, and by turns a second Caddy there with the same endpoints
   written into its configuration.
 - leader_killed_s: from the end of `dray up` until all nodes show the certificate of another name,
   while the scheduler that has ordered it is killed.
+- follow_s: from the start of a new container until it has answered through all five proxies.
 - change_ms: until a proxy has loaded another configuration with 1,000 routes.
 """
 
@@ -21,20 +22,23 @@ import contextlib
 import json
 import re
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks.deploy import started_ns
 from benchmarks.rolling import counted
 from benchmarks.told import about
 from dray.model import IngressRoute, ServiceKey
 from dray.node.ingress.core.caddy import caddy_config
 from dray.node_messages import IngressConfig, IngressTarget
 from tests.e2e.cluster import Cluster, cluster_on
-from tests.lab import Host, Lab
+from tests.lab import WEB, Host, Lab
 from tests.lab.acme import AcmeServer, acme_server
 from tests.lab.etcd import EtcdCluster
 from tests.lab.images import Image, image_archive, program_files
@@ -43,7 +47,8 @@ NAME: Final = "shop.example.com"
 CADDY: Final = "dray-test/caddy:1"
 REPLICAS: Final = 4
 ROUTES: Final = 1_000
-CHANGING_S: Final = 100.0
+NODES: Final = 5
+FOLLOWED: Final = 10  # new containers
 COMPOSE: Final = f"""
 name: shop
 services:
@@ -55,6 +60,29 @@ services:
     deploy:
       replicas: {REPLICAS}
       update_config: {{parallelism: 2, order: start-first, monitor: 0s}}
+"""
+FOLLOW: Final = f"""
+name: follow
+services:
+  web:
+    image: {WEB.reference}
+    stop_grace_period: 1s
+    x-ports: ["follow.test:80/http"]
+    deploy: {{update_config: {{order: start-first, monitor: 0s}}}}
+"""
+# Asks each proxy every 20 ms, and prints when a container first answered through it.
+WATCHER: Final = r"""
+import http.client, sys, time
+connections, seen = [http.client.HTTPConnection(each, timeout=15) for each in sys.argv[1:]], set()
+while True:
+    for connection in connections:
+        connection.request("GET", "/", headers={"Host": "follow.test"})
+        answer = connection.getresponse()
+        who = answer.read().decode().strip()
+        if answer.status == 200 and (connection.host, who) not in seen:
+            seen.add((connection.host, who))
+            print(who, time.time(), flush=True)
+    time.sleep(0.02)
 """
 CLIENT: Final = r"""
 import asyncio, json, signal, ssl, sys, time
@@ -161,7 +189,7 @@ def leader_killed_s(cluster: Cluster, client: Host, acme: AcmeServer) -> float:
     while acme.log.read_text().count("Added order") == orders:
         time.sleep(0.01)
     cluster.schedulers[index].kill()
-    took_s = until_valid_s(client, acme, cluster.lab.hosts[:3], "late.example.com")
+    took_s = until_valid_s(client, acme, cluster.lab.hosts[:NODES], "late.example.com")
     print(f"killed the leader, {took_s} s", file=sys.stderr, flush=True)
     cluster.start_scheduler(cluster.lab.host(index))
     return round(time.monotonic() - began_s, 2)
@@ -170,34 +198,62 @@ def leader_killed_s(cluster: Cluster, client: Host, acme: AcmeServer) -> float:
 def disturbed(cluster: Cluster, client: Host, acme: AcmeServer, operations: int) -> dict[str, Any]:
     """Return what a client counts while a service changes, and when a node is lost."""
     asked, spare = cluster.lab.hosts[:2], cluster.lab.hosts[2]
-    steps: list[tuple[float, str]] = []
-    began_s = time.monotonic()
+    steps: Counter[str] = Counter()
 
     def step(*what: str) -> None:
-        steps.append((round(time.monotonic() - began_s, 1), " ".join(what)))
-        status, _, _ = cluster.try_dray(*what, "--timeout", "40s", limit_s=100.0)
-        if status:
-            steps.append((round(time.monotonic() - began_s, 1), f"ended with {status}"))
+        steps[" ".join(what)] += 1
+        cluster.dray(*what, limit_s=100.0)
+
+    def on_spare() -> int:
+        return sum(task["node"] == spare.name for task in cluster.tasks("shop", "web"))
 
     with asking(client, acme, asked) as changing:
-        while len(steps) < operations and time.monotonic() < began_s + CHANGING_S:
-            replicas = (0, REPLICAS + 2, REPLICAS, REPLICAS - 2, REPLICAS)[len(steps) % 5]
-            if replicas:
-                step("scale", f"shop/web={replicas}")
-            else:
-                step("restart", "-p", "shop", "web")
-        cluster.dray("node", "drain", spare.name)
-        steps.append((round(time.monotonic() - began_s, 1), "drain"))
-        time.sleep(8.0)
-        cluster.dray("node", "activate", spare.name)
+        for number in range(operations):
+            match number % 5:
+                case 0:
+                    step("restart", "-p", "shop", "web")
+                case 1:
+                    step("scale", f"shop/web={2 * NODES}")  # some go to the spare node
+                case 2:
+                    step("node", "drain", spare.name)
+                    cluster.wait(lambda: not on_spare(), "it is empty")
+                    cluster.dray("node", "activate", spare.name)
+                case _:
+                    step("scale", f"shop/web={REPLICAS - 2 if number % 5 == 3 else REPLICAS}")
     changing["steps"] = steps
-    cluster.dray("scale", f"shop/web={REPLICAS + 2}")  # the new ones go to the empty node
-    lost = sum(task["node"] == spare.name for task in cluster.tasks("shop", "web"))
+    cluster.dray("scale", f"shop/web={2 * NODES}")
+    lost = on_spare()
     with asking(client, acme, asked) as losing:
         time.sleep(3.0)
         spare.power_off()
         time.sleep(15.0)
     return {"changes": changing, "power_cut": {"containers_lost": lost, **losing}}
+
+
+def follow_s(cluster: Cluster, client: Host) -> dict[str, float]:
+    """Return how long it takes until all proxies lead to a new container."""
+    nodes = cluster.lab.hosts[:NODES]
+    cluster.up(FOLLOW)
+    addresses = [host.address for host in nodes]
+    watcher = client.popen([sys.executable, "-c", WATCHER, *addresses], stdout=-1)
+    started_unix_s: dict[str, float] = {}
+    try:
+        for _ in range(FOLLOWED):
+            cluster.dray("restart", "-p", "follow", "web")
+            time.sleep(1.0)
+            for host in nodes:
+                for each in host.docker.containers.list(filters={"label": "dray.project=follow"}):
+                    started_unix_s[each.attrs["Config"]["Hostname"]] = started_ns(each.attrs) / 1e9
+    finally:
+        watcher.kill()
+    seen = [line.split() for line in watcher.communicate()[0].decode().splitlines()]
+    cluster.dray("down", "-p", "follow")
+    took_s = []
+    for name, began_unix_s in started_unix_s.items():
+        times = [float(at) for who, at in seen if who == name]
+        assert len(times) == NODES, f"{name} answered through {len(times)} proxies"
+        took_s.append(max(times) - began_unix_s)
+    return {"median": round(statistics.median(took_s), 2), "worst": round(max(took_s), 2)}
 
 
 def beside(cluster: Cluster, client: Host, folder: Path) -> dict[str, Any]:
@@ -279,9 +335,9 @@ def change_ms(host: Host, folder: Path) -> float:
 
 def measure(operations: int) -> dict[str, Any]:
     """Return all figures."""
-    with Lab.up(4) as lab, tempfile.TemporaryDirectory() as name:
-        folder, (first, second, third, client) = Path(name), lab.hosts
-        nodes = (first, second, third)
+    with Lab.up(NODES + 1) as lab, tempfile.TemporaryDirectory() as name:
+        folder, (*nodes, client) = Path(name), lab.hosts
+        first, second = nodes[:2]
         archive = image_archive([Image(CADDY, program_files("caddy"))])
         for host in nodes:
             host.load_images(archive)
@@ -298,6 +354,7 @@ def measure(operations: int) -> dict[str, Any]:
             figures["leader_killed_s"] = leader_killed_s(cluster, client, acme)
             cluster.dray("down", "-p", "late", "--timeout", "50s")
             figures["beside"] = beside(cluster, client, folder)
+            figures["follow_s"] = follow_s(cluster, client)
             figures["change_ms"] = change_ms(client, folder)
             print(json.dumps(figures), file=sys.stderr, flush=True)
             return {**figures, "load": disturbed(cluster, client, acme, operations)}
@@ -306,10 +363,11 @@ def measure(operations: int) -> dict[str, Any]:
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--operations", type=int, default=20)
+    parser.add_argument("--operations", type=int, default=50)
     given = parser.parse_args()
-    said = json.dumps({**about("ingress"), "figures": measure(given.operations)}, indent=2)
-    print(said)
+    version = subprocess.run(["caddy", "version"], capture_output=True, text=True, check=True)
+    told = {**about("ingress"), "caddy": version.stdout.split()[0]}
+    print(json.dumps({**told, "figures": measure(given.operations)}, indent=2))
 
 
 if __name__ == "__main__":
