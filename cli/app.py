@@ -189,7 +189,7 @@ def _behind_verb(arguments: list[str]) -> list[str]:
 
 
 def _refuse_flags(verb: str, unknown: Sequence[str]) -> NoReturn:
-    from dray.cli.compose_flags import hint_for
+    from dray.cli.command_line.compose_flags import hint_for
 
     raise UsageError(f"unrecognized arguments: {' '.join(unknown)}", hint=hint_for(verb, unknown))
 
@@ -265,7 +265,7 @@ class _Parser(argparse.ArgumentParser):
     def _refuse_command(self, wrong: str) -> NoReturn:
         import difflib  # only here: it costs 5 ms
 
-        from dray.cli.elsewhere import instead_of
+        from dray.cli.command_line.elsewhere import instead_of
 
         behind = self.words[self.words.index(wrong) + 1 :] if wrong in self.words else ()
         named, hint = instead_of(wrong, behind)

@@ -19,10 +19,10 @@ from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import TaskSpecEntry
 from dray.names import ClusterId
-from dray.node.agent.atomic_files import lock_folder
 from dray.node.agent.core.container_request import unexplained_work
 from dray.node.agent.core.task import TaskState
-from dray.node.agent.data_folder import Disk
+from dray.node.agent.disk.atomic_files import lock_folder
+from dray.node.agent.disk.data_folder import Disk
 from dray.node.agent.shutdown import end_without_agent
 from dray.node.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.dns.handover import end_predecessor

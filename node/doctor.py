@@ -16,7 +16,7 @@ from dray.machine.restart_settings import (
     is_forwarding_kept,
     restart_problems,
 )
-from dray.node.agent.data_folder import Disk
+from dray.node.agent.disk.data_folder import Disk
 from dray.node.certificate.doctor import certificate_problems
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.observed import Observed, strays

@@ -26,19 +26,19 @@ from dray.metrics_server import MetricsServer
 from dray.model import ContentRef, FaultKind, NodeInfo, Platform, TaskAssignment, TaskTemplate
 from dray.names import RandomIds, TaskId
 from dray.node.agent.agent import Agent, AgentParts, AgentSettings
-from dray.node.agent.contents import Content, ContentFiles, ContentSource
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.peers import SUBNET_FACT, is_anybody_there, network_config, subnet_fact
 from dray.node.agent.core.publication import askers
 from dray.node.agent.core.task import TaskState
-from dray.node.agent.data_folder import Disk
-from dray.node.agent.disk_format import Identity, NodeConfig
-from dray.node.agent.docker_sockets import DockerSockets
+from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.disk.disk_format import Identity, NodeConfig
 from dray.node.agent.faults import Faults
 from dray.node.agent.session.relays import RelayParts, Relays
 from dray.node.agent.session.reports import Reports
 from dray.node.agent.session.stream import Session, SessionParts, SessionSettings
 from dray.node.agent.standalone import NoDiscovery, PlainNetwork
+from dray.node.agent.tasks.contents import Content, ContentFiles, ContentSource
+from dray.node.agent.tasks.docker_sockets import DockerSockets
 from dray.node.certificate.contact import SchedulerContact
 from dray.node.certificate.files import Certificate
 from dray.node.certificate.renewal import Renewal

@@ -56,7 +56,7 @@ from dray.scheduler.leader.scaling import ScalingLoop
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
 from dray.scheduler.nodes.streams import NodeStreams
-from dray.scheduler.planning.placement import arrays
+from dray.scheduler.planning.placement.columns import arrays
 from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import AUTHORITY, content_key

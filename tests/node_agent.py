@@ -31,11 +31,11 @@ from dray.model import (
 )
 from dray.names import ClusterId, NodeId, TaskId, id_text
 from dray.node.agent.agent import Agent, AgentParts, AgentSettings
-from dray.node.agent.contents import Content, ContentFiles
 from dray.node.agent.core.assignment import NotAccepted
-from dray.node.agent.data_folder import Disk
+from dray.node.agent.disk.data_folder import Disk
 from dray.node.agent.singletons import NoGuard, SingletonGuard
 from dray.node.agent.standalone import NoDiscovery, PlainNetwork
+from dray.node.agent.tasks.contents import Content, ContentFiles
 from dray.node.runtime.interface import Runtime
 
 CLUSTER = ClusterId(id_text(b"c" * 16))

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import argparse
 
+from dray.cli.access.passphrase import add_passphrase, passphrase
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
-from dray.cli.passphrase import add_passphrase, passphrase
 
 __all__ = ["add_arguments", "run"]
 

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Mapping
 from typing import Final
 
-from dray.cli.completable import KINDS, kind_of, names
+from dray.cli.command_line.completable import KINDS, kind_of, names
 from dray.cli.context import Context
 from dray.cli.daemons import DAEMON_ACTIONS
 from dray.cli.exit_status import ExitCode

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.arguments import add_compose, add_format
+from dray.cli.command_line.arguments import add_compose, add_format
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.cli.settings import OutputFormat

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from dray.cli.access.contexts import Contexts, config_folder
-from dray.cli.arguments import add_format
+from dray.cli.command_line.arguments import add_format
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 

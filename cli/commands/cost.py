@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.arguments import add_format
+from dray.cli.command_line.arguments import add_format
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 

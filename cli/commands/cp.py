@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
+from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import add_project
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -68,8 +68,8 @@ async def _copy(
     source: tuple[str, str] | None,
     target: tuple[str, str] | None,
 ) -> ExitCode:
+    from dray.cli.command_line.targets import named
     from dray.cli.connection import connected
-    from dray.cli.targets import named
     from dray.views import CopyOptions, TaskTarget
 
     name, path = source or target or ("", "")

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.arguments import add_format, revision
+from dray.cli.command_line.arguments import add_format, revision
+from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import add_project
 
 __all__ = ["add_arguments", "run"]
 
@@ -27,8 +27,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Show the differences, and which of them replace tasks."""
+    from dray.cli.command_line.targets import named
     from dray.cli.connection import ask
-    from dray.cli.targets import named
     from dray.cli.views.changes import DiffView
 
     name = named(given.service, given, context, has_slot=False)

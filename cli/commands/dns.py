@@ -5,10 +5,10 @@ from __future__ import annotations
 import argparse
 import contextlib
 
-from dray.cli.arguments import add_format
+from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.targets import NoProject, add_project, project_if_said, project_of
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import NoProject, add_project, project_if_said, project_of
 
 __all__ = ["add_arguments", "run"]
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.arguments import add_waiting
+from dray.cli.command_line.arguments import add_waiting
+from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import add_project
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -47,7 +47,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Remove the project, and wait until its last task has ended."""
     import asyncio
 
-    from dray.cli.targets import services_of
+    from dray.cli.command_line.targets import services_of
 
     project, services = services_of(given.services, given, context)
     return asyncio.run(_remove(given, context, project, services))

@@ -7,10 +7,10 @@ import json
 import time
 from typing import TYPE_CHECKING
 
-from dray.cli.arguments import add_format, past_unix_s
+from dray.cli.command_line.arguments import add_format, past_unix_s
+from dray.cli.command_line.targets import add_project, named, project_if_said
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import add_project, named, project_if_said
 
 if TYPE_CHECKING:
     from dray.model import Event

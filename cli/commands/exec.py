@@ -6,8 +6,8 @@ import argparse
 import sys
 from typing import TYPE_CHECKING
 
+from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
-from dray.cli.targets import add_project
 
 if TYPE_CHECKING:
     from dray.views import ExecStart
@@ -57,8 +57,8 @@ def run(given: argparse.Namespace, context: Context) -> int:
 
 
 def _start(given: argparse.Namespace, context: Context, has_tty: bool) -> ExecStart:
+    from dray.cli.command_line.targets import named
     from dray.cli.screen.terminal import terminal_size
-    from dray.cli.targets import named
     from dray.views import ExecStart, TaskTarget
 
     slot = f".{given.index}" if given.index else ""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.arguments import add_format
+from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import add_project
 
 __all__ = ["add_arguments", "run"]
 
@@ -30,10 +30,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Explain what is pending, node by node, and what is restarting, by its last attempts."""
+    from dray.cli.command_line.targets import named
     from dray.cli.connection import ask
     from dray.cli.exit_status import UsageError
     from dray.cli.settings import OutputFormat
-    from dray.cli.targets import named
     from dray.cli.views.details import ExplainView
 
     if not 0 <= given.lines <= LOG_LINES_MAX:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.arguments import add_format
+from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import add_project
 
 __all__ = ["add_arguments", "run"]
 
@@ -23,8 +23,8 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Show the revisions, newest first, with what runs and what has failed."""
     import asyncio
 
+    from dray.cli.command_line.targets import named
     from dray.cli.connection import ask
-    from dray.cli.targets import named
     from dray.cli.views.lists import HistoryView
     from dray.clock import SystemClock
 

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.arguments import WAIT_DEFAULT, add_format, duration_s
+from dray.cli.command_line.arguments import WAIT_DEFAULT, add_format, duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.cli.settings import OutputFormat

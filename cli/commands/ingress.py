@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.arguments import add_format, add_waiting
+from dray.cli.command_line.arguments import add_format, add_waiting
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.arguments import add_format
+from dray.cli.command_line.arguments import add_format
 from dray.cli.commands.join import add_place, prepared
 from dray.cli.context import Context
 from dray.cli.daemons import load_part

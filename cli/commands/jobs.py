@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.arguments import add_format
+from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import add_project
 
 __all__ = ["add_arguments", "run"]
 
@@ -26,8 +26,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Show the jobs of one project or of all."""
+    from dray.cli.command_line.targets import project_if_said, services_of
     from dray.cli.connection import ask
-    from dray.cli.targets import project_if_said, services_of
     from dray.cli.views.jobs import JobsView
     from dray.clock import SystemClock
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.arguments import duration_s
+from dray.cli.command_line.arguments import duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
@@ -73,7 +73,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     from dray.addresses import parse_host_port
-    from dray.cli.joining import read_token, until_met
+    from dray.cli.access.joining import read_token, until_met
     from dray.cli.machine.former import former_node
     from dray.cli.machine.layout import Layout
     from dray.cli.machine.setup import Joined
@@ -116,8 +116,8 @@ def prepared(
     from dray.cli.dev.cluster import node_name
     from dray.cli.machine.layout import Layout
     from dray.cli.machine.member import member_of
-    from dray.cli.machine.services import services_of_this_machine
     from dray.cli.machine.setup import Place, Setup
+    from dray.cli.machine.supervision.services import services_of_this_machine
 
     layout = Layout()
     setup = Setup(layout, services_of_this_machine(layout), context.warn)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.arguments import WAIT_DEFAULT, duration_s
+from dray.cli.command_line.arguments import WAIT_DEFAULT, duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -136,7 +136,7 @@ class _Machine:
         from dray.cli.machine.leaving import Parts
         from dray.cli.machine.live_restore import undo_live_restore
         from dray.cli.machine.removal import remove_files
-        from dray.cli.machine.services import services_of_this_machine
+        from dray.cli.machine.supervision.services import services_of_this_machine
 
         layout, former = self._layout, self._former
         return Parts(

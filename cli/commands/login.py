@@ -13,7 +13,7 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
-    from dray.cli.joining import Admitted
+    from dray.cli.access.joining import Admitted
     from dray.views import User
 
 __all__ = ["add_arguments", "run"]
@@ -36,8 +36,8 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     from dray.addresses import parse_host_port
     from dray.cli.access.contexts import Contexts, check_name, config_folder
+    from dray.cli.access.joining import enter, read_token
     from dray.cli.access.saving import save_access, user_of
-    from dray.cli.joining import enter, read_token
     from dray.errors import InvalidRequest
     from dray.ports import API_PORT
 

@@ -6,10 +6,10 @@ import argparse
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
-from dray.cli.arguments import past_unix_s
+from dray.cli.command_line.arguments import past_unix_s
+from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import add_project
 
 if TYPE_CHECKING:
     from dray.addresses import HostPort
@@ -154,8 +154,8 @@ async def _lines(query: LogQuery, context: Context) -> AsyncIterator[tuple[LogLi
 
 
 def _query(given: argparse.Namespace, context: Context) -> LogQuery:
+    from dray.cli.command_line.targets import named, project_of
     from dray.cli.exit_status import UsageError
-    from dray.cli.targets import named, project_of
     from dray.views import LogQuery
 
     names = [named(text, given, context) for text in given.services]

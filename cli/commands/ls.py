@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.arguments import add_format
+from dray.cli.command_line.arguments import add_format
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 

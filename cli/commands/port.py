@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
+from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import add_project
 
 if TYPE_CHECKING:
     from dray.model import PublishedPort
@@ -30,9 +30,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Print an address a line; without a port each behind the port that it leads to."""
+    from dray.cli.command_line.targets import named
     from dray.cli.connection import ask
     from dray.cli.exit_status import UsageError
-    from dray.cli.targets import named
 
     number, slash, protocol = (given.port or "").partition("/")
     if given.port and not (number.isdecimal() and bool(slash) is bool(protocol)):

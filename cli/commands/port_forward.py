@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import add_project
 
 if TYPE_CHECKING:
     import asyncio
@@ -67,7 +67,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Listen, and carry every connection to the container."""
     import asyncio
 
-    from dray.cli.targets import named
+    from dray.cli.command_line.targets import named
     from dray.views import TaskTarget
 
     name = named(given.target, given, context)

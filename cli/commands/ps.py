@@ -4,10 +4,16 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.arguments import add_format
+from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.targets import (
+    NoProject,
+    add_project,
+    project_if_said,
+    project_of,
+    services_of,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import NoProject, add_project, project_if_said, project_of, services_of
 
 __all__ = ["add_arguments", "run"]
 

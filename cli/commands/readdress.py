@@ -51,7 +51,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.addresses import HostPort, parse_host_port
     from dray.cli.machine.layout import Layout
     from dray.cli.machine.readdressing import Readdressing
-    from dray.cli.machine.services import services_of_this_machine
+    from dray.cli.machine.supervision.services import services_of_this_machine
     from dray.errors import FailedPrecondition, InvalidRequest
     from dray.ports import API_PORT
 

@@ -6,7 +6,7 @@ import argparse
 import re
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.arguments import add_format, add_waiting
+from dray.cli.command_line.arguments import add_format, add_waiting
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.arguments import add_format, add_waiting
+from dray.cli.command_line.arguments import add_format, add_waiting
+from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import add_project
 
 __all__ = ["add_arguments", "run"]
 
@@ -33,8 +33,8 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _restart(given: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.command_line.targets import services_of
     from dray.cli.connection import connected
-    from dray.cli.targets import services_of
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
 

@@ -11,9 +11,9 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
-from dray.cli.targets import add_project
 from dray.errors import DrayError, NotFound
 
 if TYPE_CHECKING:
@@ -82,9 +82,9 @@ async def _run_service(given: argparse.Namespace, context: Context) -> int:
     import asyncio
     import signal
 
+    from dray.cli.command_line.targets import named
     from dray.cli.connection import connected
     from dray.cli.running import FollowedRun
-    from dray.cli.targets import named
 
     main = asyncio.current_task()
     assert main is not None
@@ -173,8 +173,8 @@ async def _run_daemons(root: Path, context: Context) -> ExitCode:
     import asyncio
     import signal
 
-    from dray.cli.machine.foreground import run_daemons
     from dray.cli.machine.layout import Layout
+    from dray.cli.machine.supervision.foreground import run_daemons
 
     def say(text: str) -> None:
         print(text, file=context.out, flush=True)

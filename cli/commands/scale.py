@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.arguments import add_format, add_waiting
+from dray.cli.command_line.arguments import add_format, add_waiting
+from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import add_project
 
 __all__ = ["add_arguments", "run"]
 
@@ -40,8 +40,8 @@ async def _scale(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _wanted(given: argparse.Namespace, context: Context) -> tuple[str, dict[str, int]]:
+    from dray.cli.command_line.targets import named
     from dray.cli.exit_status import UsageError
-    from dray.cli.targets import named
 
     projects: set[str] = set()
     replicas: dict[str, int] = {}

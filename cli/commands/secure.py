@@ -27,8 +27,8 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.commands.init import save_admin
     from dray.cli.machine.former import former_node
     from dray.cli.machine.layout import Layout
-    from dray.cli.machine.services import services_of_this_machine
     from dray.cli.machine.setup import ADMIN, Place, Setup
+    from dray.cli.machine.supervision.services import services_of_this_machine
     from dray.errors import FailedPrecondition
 
     layout = Layout()

@@ -23,7 +23,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Stop the services, and wait until their containers have ended."""
     import asyncio
 
-    from dray.cli.targets import services_of
+    from dray.cli.command_line.targets import services_of
 
     project, names = services_of(given.services, given, context)
     return asyncio.run(_stop(given, context, project, names))

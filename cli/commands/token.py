@@ -10,7 +10,7 @@ import argparse
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.arguments import add_format, duration_s
+from dray.cli.command_line.arguments import add_format, duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 

@@ -6,9 +6,9 @@ import argparse
 import asyncio
 from typing import TYPE_CHECKING, Final
 
+from dray.cli.command_line.targets import add_project, project_if_said
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.targets import add_project, project_if_said
 
 if TYPE_CHECKING:
     from dray.client import Client

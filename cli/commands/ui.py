@@ -9,9 +9,9 @@ from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
+from dray.cli.command_line.targets import add_project, project_if_said
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
-from dray.cli.targets import add_project, project_if_said
 
 if TYPE_CHECKING:
     from dray.cli.settings import CliSettings

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.arguments import add_compose, add_format, add_waiting, duration_s, scale
+from dray.cli.command_line.arguments import add_compose, add_format, add_waiting, duration_s, scale
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 
 from dray import __version__
-from dray.cli.arguments import add_format
+from dray.cli.command_line.arguments import add_format
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.cli.settings import OutputFormat

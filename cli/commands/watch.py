@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.arguments import add_compose
+from dray.cli.command_line.arguments import add_compose
 from dray.cli.context import Context
 
 __all__ = ["add_arguments", "run"]

@@ -32,7 +32,7 @@ def load_request(
     """Return what to load.
 
     Args:
-        given: The flags of `dray.cli.arguments.add_compose`.
+        given: The flags of `dray.cli.command_line.arguments.add_compose`.
         environment: Variables.
         folder: The working directory, absolute.
         files: Where `.env` and the usual names are looked for.

@@ -11,7 +11,7 @@ from typing import Final, Protocol, TypeVar
 from dray.addresses import HostPort
 from dray.cli.connection import again, connected
 from dray.cli.context import Context
-from dray.cli.docker_api.core.cluster_objects import StoredProject
+from dray.cli.docker_api.core.answers.cluster_objects import StoredProject
 from dray.cli.docker_api.core.names import ProjectNames
 from dray.client import Client
 from dray.clock import Clock

@@ -10,14 +10,14 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
 from dray.cli.docker_api.cluster import Cluster
-from dray.cli.docker_api.core.entries import Filters, parse_filters
-from dray.cli.docker_api.core.routes import Target
-from dray.cli.docker_api.core.swarm_events import (
+from dray.cli.docker_api.core.answers.swarm_events import (
     event_message,
     is_engine_wanted,
     is_swarm_wanted,
     is_wanted,
 )
+from dray.cli.docker_api.core.entries import Filters, parse_filters
+from dray.cli.docker_api.core.routes import Target
 from dray.cli.docker_api.engine import Engine
 from dray.cli.docker_api.replies import Answer, Stream
 from dray.clock import Clock

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Iterable
 from typing import Final
 
 from dray.cli.docker_api.cluster import Cluster
-from dray.cli.docker_api.core.log_frames import SYSTEM_ERROR, LogFormat, frame, log_line
+from dray.cli.docker_api.core.answers.log_frames import SYSTEM_ERROR, LogFormat, frame, log_line
 from dray.cli.docker_api.core.names import service_id
 from dray.cli.docker_api.core.routes import Target
 from dray.cli.docker_api.reads import Reads

@@ -46,7 +46,7 @@ class Machine:
             context: Of the command; root's.
             found: The daemon's settings.
         """
-        self._disk: Any = load_part("dray.node.agent.data_folder", "node").Disk(found.data_dir)
+        self._disk: Any = load_part("dray.node.agent.disk.data_folder", "node").Disk(found.data_dir)
         files = found.tls_files
         self._context = context
         self._own = replace(

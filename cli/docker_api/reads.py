@@ -8,18 +8,18 @@ from functools import partial
 from typing import Any, Final
 
 from dray.cli.docker_api.cluster import Cluster
-from dray.cli.docker_api.core import cluster_info, cluster_objects
-from dray.cli.docker_api.core.entries import Entry, find, parse_filters, select
-from dray.cli.docker_api.core.names import ProjectNames, service_id, service_name
-from dray.cli.docker_api.core.routes import Target
-from dray.cli.docker_api.core.service_specs import service_spec
-from dray.cli.docker_api.core.services import services
-from dray.cli.docker_api.core.tasks import (
+from dray.cli.docker_api.core.answers import cluster_info, cluster_objects
+from dray.cli.docker_api.core.answers.service_specs import service_spec
+from dray.cli.docker_api.core.answers.services import services
+from dray.cli.docker_api.core.answers.tasks import (
     TaskContext,
     task_entry,
     task_id,
     with_last_resort,
 )
+from dray.cli.docker_api.core.entries import Entry, find, parse_filters, select
+from dray.cli.docker_api.core.names import ProjectNames, service_id, service_name
+from dray.cli.docker_api.core.routes import Target
 from dray.cli.docker_api.core.values import Json
 from dray.cli.docker_api.engine import Engine
 from dray.cli.docker_api.replies import Answer, Reply, json_reply

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 
 from dray.cli.docker_api.cluster import Cluster
+from dray.cli.docker_api.core.answers.cluster_objects import StoredProject
 from dray.cli.docker_api.core.changes import (
     config_of,
     credentials,
@@ -17,7 +18,6 @@ from dray.cli.docker_api.core.changes import (
     place_of,
     secret_of,
 )
-from dray.cli.docker_api.core.cluster_objects import StoredProject
 from dray.cli.docker_api.core.entries import Entry, find
 from dray.cli.docker_api.core.names import (
     NO_STACK,

@@ -53,7 +53,7 @@ def former_node(layout: Layout) -> Former | None:
     is_broken_off = unfinished.is_file() and unfinished.read_text() == "dray secure\n"
     if files is not None and files.cert == layout.identity.cert and not is_broken_off:
         return None
-    disk: Any = load_part("dray.node.agent.data_folder", "node").Disk(settings.data_dir)
+    disk: Any = load_part("dray.node.agent.disk.data_folder", "node").Disk(settings.data_dir)
     config = disk.read_config()
     if config is None:  # it never joined anything
         return None

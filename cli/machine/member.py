@@ -49,7 +49,7 @@ def member_of(layout: Layout) -> Member:
             [], unit_variables(layout.settings / "node.env"), default_file=layout.node_settings
         )
         files = settings.tls_files
-        disk: Any = load_part("dray.node.agent.data_folder", "node").Disk(settings.data_dir)
+        disk: Any = load_part("dray.node.agent.disk.data_folder", "node").Disk(settings.data_dir)
         is_ours = files is not None and files.cert == layout.identity.cert
         if is_ours and (config := disk.read_config()) is not None:
             record = config.record

@@ -11,9 +11,9 @@ import asyncio
 import sys
 from collections.abc import Sequence
 
-from dray.cli.machine.daemons import daemons_of
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.services import Unattended, services_of_this_machine
+from dray.cli.machine.supervision.daemons import daemons_of
+from dray.cli.machine.supervision.services import Unattended, services_of_this_machine
 from dray.errors import DrayError
 
 __all__ = ["main"]

@@ -18,10 +18,10 @@ from dray.cli.access.contact import Met, meet
 from dray.cli.daemons import load_part
 from dray.cli.machine.core.proc import local_addresses
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.services import Services
 from dray.cli.machine.settings_files import unit_variables
 from dray.cli.machine.steps import Place, Steps
 from dray.cli.machine.store.address import move_store
+from dray.cli.machine.supervision.services import Services
 from dray.client import Client, ClientLimits
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import NodeCondition
@@ -150,7 +150,9 @@ class Readdressing:
                 hint=f"change the addresses in {layout.settings}, and restart the daemons",
             )
         config = (
-            load_part("dray.node.agent.data_folder", "node").Disk(settings.data_dir).read_config()
+            load_part("dray.node.agent.disk.data_folder", "node")
+            .Disk(settings.data_dir)
+            .read_config()
         )
         if config is None:
             raise FailedPrecondition(

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.services import has_own_api
+from dray.cli.machine.supervision.services import has_own_api
 
 __all__ = ["kept_folder", "own_files", "remove_files"]
 

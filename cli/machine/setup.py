@@ -19,12 +19,11 @@ from dray.access.lineage import Lineage
 from dray.access.token import Token
 from dray.addresses import HostPort
 from dray.atomic_files import write_file
+from dray.cli.access.joining import Admitted, enter
 from dray.cli.daemons import load_part
-from dray.cli.joining import Admitted, enter
 from dray.cli.machine.former import Former, check_movable, former_scheduler
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.member import member_of
-from dray.cli.machine.services import Services
 from dray.cli.machine.steps import Place, Steps
 from dray.cli.machine.store.certificate import issue_store_certificate, write_store_authority
 from dray.cli.machine.store.members import (
@@ -35,6 +34,7 @@ from dray.cli.machine.store.members import (
     set_aside,
 )
 from dray.cli.machine.store.settings import known_as, store_settings
+from dray.cli.machine.supervision.services import Services
 from dray.client import Client
 from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, Unavailable
 from dray.model import NodeCondition

@@ -19,12 +19,11 @@ from dray.access.lineage import Lineage
 from dray.access.token import Token
 from dray.addresses import HostPort
 from dray.atomic_files import write_file
+from dray.cli.access.joining import enter
 from dray.cli.daemons import load_part
-from dray.cli.joining import enter
 from dray.cli.machine.checks import default_address, findings, report
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.live_restore import live_restore
-from dray.cli.machine.services import Services, Unattended
 from dray.cli.machine.settings_files import drop_variables, write_settings
 from dray.cli.machine.store.certificate import (
     issue_store_certificate,
@@ -33,6 +32,7 @@ from dray.cli.machine.store.certificate import (
 )
 from dray.cli.machine.store.members import holds_data
 from dray.cli.machine.store.settings import store_settings
+from dray.cli.machine.supervision.services import Services, Unattended
 from dray.client import Client, ClientLimits
 from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition
@@ -367,7 +367,7 @@ class Steps:
 
     def node_id(self) -> str:
         """Return the id of this machine as a node: it keeps it for good."""
-        part: Any = load_part("dray.node.agent.data_folder", "node")
+        part: Any = load_part("dray.node.agent.disk.data_folder", "node")
         found: str = part.own_node_id(self.layout.node_data, self.clock.unix_s())
         return found
 

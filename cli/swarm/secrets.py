@@ -17,7 +17,7 @@ from collections.abc import AsyncGenerator, Collection, Mapping
 from pathlib import Path
 from typing import Final
 
-from dray.cli.docker_api.core.log_frames import standard_output
+from dray.cli.docker_api.core.answers.log_frames import standard_output
 from dray.cli.docker_api.core.requests import part, text
 from dray.cli.docker_api.core.values import Json
 from dray.cli.docker_api.engine import Engine

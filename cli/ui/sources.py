@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dray.cli.arguments import past_unix_s
+from dray.cli.command_line.arguments import past_unix_s
 from dray.cli.log_stream import log_replies
 from dray.cli.storage.asking import Found, ask_nodes
 from dray.cli.storage.core import images_by_name, volumes_of

@@ -348,7 +348,7 @@ async def finish(
     Args:
         client: The cluster.
         context: Where to write.
-        given: The flags of `dray.cli.arguments.add_waiting`.
+        given: The flags of `dray.cli.command_line.arguments.add_waiting`.
         project: Whose services are waited for.
         view: What the write did.
         is_promotion: It had a canary update go on.

@@ -21,7 +21,6 @@ from dray.model import (
     TaskSpecEntry,
 )
 from dray.names import ClusterId, NodeId, TaskId, job_of_run
-from dray.node.agent.contents import ContentFiles
 from dray.node.agent.core.adoption import (
     adopted,
     foreign_reason,
@@ -47,17 +46,18 @@ from dray.node.agent.core.task import (
     Wanted,
     end_reason,
 )
-from dray.node.agent.data_folder import Disk
-from dray.node.agent.docker_sockets import DockerSockets
+from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.disk.outputs import Outputs
 from dray.node.agent.logs import Followed
-from dray.node.agent.outputs import Outputs
-from dray.node.agent.platforms import Platforms, read_emulated
 from dray.node.agent.shutdown import end_all
 from dray.node.agent.singletons import NoGuard, SingletonGuard, Singletons
 from dray.node.agent.sleeping import Sleeping
-from dray.node.agent.task_runner import TaskRunner
-from dray.node.agent.task_steps import Steps
-from dray.node.agent.task_table import Signal, TaskTable
+from dray.node.agent.tasks.contents import ContentFiles
+from dray.node.agent.tasks.docker_sockets import DockerSockets
+from dray.node.agent.tasks.platforms import Platforms, read_emulated
+from dray.node.agent.tasks.task_runner import TaskRunner
+from dray.node.agent.tasks.task_steps import Steps
+from dray.node.agent.tasks.task_table import Signal, TaskTable
 from dray.node.agent.volume_removal import VolumeRemovals
 from dray.node.core.usable_endpoints import has_ready
 from dray.node.dns.core.resolver import TTL_S

@@ -8,7 +8,7 @@ from typing import Final
 from dray.clock import Clock
 from dray.log import Logger
 from dray.model import Fault, FaultKind
-from dray.node.agent.task_table import Signal
+from dray.node.agent.tasks.task_table import Signal
 
 __all__ = ["Faults"]
 

@@ -19,8 +19,8 @@ from dray.clock import Clock
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import SlotKey
 from dray.names import ClusterId, TaskId, is_run_of
-from dray.node.agent.outputs import KeptOutput, Outputs
-from dray.node.agent.task_table import Signal, TaskTable
+from dray.node.agent.disk.outputs import KeptOutput, Outputs
+from dray.node.agent.tasks.task_table import Signal, TaskTable
 from dray.node.runtime.interface import LogChunk, LogStream, Runtime
 from dray.node.runtime.interface import LogQuery as ContainerLogs
 from dray.views import LogLine, LogNotice, LogQuery

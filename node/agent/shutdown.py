@@ -12,8 +12,8 @@ from dray.errors import DeadlineExceeded
 from dray.model import AttemptState, ServiceKey, TaskSpecEntry
 from dray.names import TaskId
 from dray.node.agent.core.task import MachineStops, TaskState
-from dray.node.agent.hooks import stop_gracefully
-from dray.node.agent.task_table import TaskTable
+from dray.node.agent.tasks.hooks import stop_gracefully
+from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.interface import Container, ContainerState, Runtime
 
 __all__ = ["SLACK_S", "end_all", "end_without_agent", "ready_to_end"]

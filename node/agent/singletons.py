@@ -15,7 +15,7 @@ from dray.names import TaskId
 from dray.node.agent.core.container_request import Work
 from dray.node.agent.core.grants import Grants
 from dray.node.agent.core.task import TaskState
-from dray.node.agent.task_table import Signal, TaskTable
+from dray.node.agent.tasks.task_table import Signal, TaskTable
 from dray.node.guard.guard import Guarded
 from dray.node.guard.process import STOP_S
 from dray.node.runtime.core.signals import signal_number

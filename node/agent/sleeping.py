@@ -17,7 +17,7 @@ from dray.log import Logger
 from dray.model import AttemptState
 from dray.names import TaskId
 from dray.node.agent.core.task import NobodyConnects, SomebodyConnects, TaskState
-from dray.node.agent.task_table import TaskTable
+from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.interfaces import NodeNetwork
 from dray.node.runtime.interface import Runtime
 

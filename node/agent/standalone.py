@@ -26,7 +26,7 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, TaskId
-from dray.node.agent.task_table import Signal
+from dray.node.agent.tasks.task_table import Signal
 from dray.node.interfaces import Attached, AttachRefused, NetworkConfig
 from dray.node.runtime.interface import ContainerNetwork
 from dray.node.runtime.interface import HostPort as ForwardedPort

@@ -12,7 +12,7 @@ from typing import Final
 from dray.errors import DeadlineExceeded, Unavailable
 from dray.log import Logger
 from dray.names import ClusterId
-from dray.node.agent.task_table import Signal, TaskTable
+from dray.node.agent.tasks.task_table import Signal, TaskTable
 from dray.node.core.volumes import LABEL_VOLUME_CLUSTER, removable_volumes
 from dray.node.runtime.interface import Runtime
 

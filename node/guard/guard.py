@@ -16,7 +16,7 @@ from typing import Final
 from dray.errors import Unavailable
 from dray.model import SlotKey
 from dray.names import TaskId
-from dray.node.agent.atomic_files import make_folder, read_file, write_file
+from dray.node.agent.disk.atomic_files import make_folder, read_file, write_file
 from dray.node.background import outside_unit
 from dray.node.guard import process
 from dray.node.resources.proc_files import read_boot_id

@@ -11,7 +11,7 @@ from dray.clock import Clock
 from dray.errors import DrayError
 from dray.model import ProjectParts, PublishedPort, TaskAssignment, TaskTemplate
 from dray.names import TaskId
-from dray.node.agent.atomic_files import make_folder, read_file, write_file
+from dray.node.agent.disk.atomic_files import make_folder, read_file, write_file
 from dray.node.interfaces import Attached, AttachRefused
 from dray.node.network.coalesced_run import CoalescedRun
 from dray.node.network.core.attachments import (

@@ -17,7 +17,7 @@ from dray.errors import DrayError, InvalidRequest, PermissionDenied
 from dray.names import ID_BYTES, id_text
 from dray.scheduler.access.certificates import Certificates
 from dray.scheduler.api.context import Answer, Environment, States
-from dray.scheduler.api.writes.core import access
+from dray.scheduler.api.writes.core.cluster import access
 from dray.scheduler.api.writes.core.draft import Call, Draft
 from dray.scheduler.api.writes.handlers import Writes
 from dray.scheduler.store.core.records import TokenRecord

@@ -12,7 +12,7 @@ from dray.scheduler.access.certificates import sealed
 from dray.scheduler.access.core.authorities import outdated, shown
 from dray.scheduler.access.core.store_authority import behind
 from dray.scheduler.api.context import Answer, Environment, States
-from dray.scheduler.api.writes.core import authorities
+from dray.scheduler.api.writes.core.cluster import authorities
 from dray.scheduler.api.writes.core.draft import Call, Draft
 from dray.scheduler.api.writes.handlers import Writes
 from dray.scheduler.planning.reconcile import NodeObservation

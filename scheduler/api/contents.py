@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from dray.model import ContentKind, ProjectSpec, StoreRevision
 from dray.scheduler.api.context import Environment
-from dray.scheduler.api.writes.core.contents import Known
+from dray.scheduler.api.writes.core.rules.contents import Known
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import Kind, content_key, prefix_of
 from dray.scheduler.store.core.records import ContentRecord

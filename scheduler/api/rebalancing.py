@@ -9,7 +9,7 @@ from dray.convert import from_proto
 from dray.errors import InvalidRequest, NotLeader
 from dray.scheduler.api.context import Answer, States
 from dray.scheduler.api.reads.preview import Previews
-from dray.scheduler.api.writes.core import rebalancing
+from dray.scheduler.api.writes.core.cluster import rebalancing
 from dray.scheduler.api.writes.core.draft import Call, Draft
 from dray.scheduler.api.writes.handlers import Writes
 from dray.scheduler.store.core.records import RebalancingRecord

@@ -13,7 +13,7 @@ from dray.scheduler.access.core.secrets_keys import (
 )
 from dray.scheduler.api.context import Answer, Environment, States
 from dray.scheduler.api.core.sealing import KEY_BYTES
-from dray.scheduler.api.writes.core import secrets_keys
+from dray.scheduler.api.writes.core.cluster import secrets_keys
 from dray.scheduler.api.writes.core.draft import Call, Draft
 from dray.scheduler.api.writes.handlers import Writes
 from dray.scheduler.store.core.snapshot import Snapshot

@@ -15,7 +15,7 @@ from dray.scheduler.api.core.interfaces import LeaderMemory
 from dray.scheduler.leader.telling import store_told
 from dray.scheduler.planning.placement import PlacementRules
 from dray.scheduler.planning.rebalance import Advance, advanced, is_due
-from dray.scheduler.planning.reconcile.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import MOVES

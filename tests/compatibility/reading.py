@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from dray.model import StoreRevision
-from dray.node.agent import disk_format as stored
+from dray.node.agent.disk import disk_format as stored
 from dray.node.runtime.docker.core.answers import container_from_inspect
 from dray.scheduler.store.core.codec import decode
 from dray.scheduler.store.interface import Item

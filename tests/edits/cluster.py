@@ -42,8 +42,8 @@ from dray.node.runtime.interface import ContainerNetwork, Refused, VolumeRequest
 from dray.scheduler.api.core.interfaces import LeaderMemory
 from dray.scheduler.api.core.state import State
 from dray.scheduler.api.writes.core import projects as writes
-from dray.scheduler.api.writes.core.contents import contents_of
 from dray.scheduler.api.writes.core.draft import Call
+from dray.scheduler.api.writes.core.rules.contents import contents_of
 from dray.scheduler.nodes.core.assignment_push import assignment_push
 from dray.scheduler.planning.reconcile import NodeObservation, Observed, TaskIndex
 from dray.scheduler.planning.round.node_columns import NodeColumns

@@ -15,9 +15,9 @@ import pytest
 
 from dray.cli.docker_api.serving import CONNECTIONS_MAX
 from dray.cli.machine.core.units import unit_text
-from dray.cli.machine.daemons import daemons_of
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.services import PACKAGED
+from dray.cli.machine.supervision.daemons import daemons_of
+from dray.cli.machine.supervision.services import PACKAGED
 from dray.node.settings import NodeSettings
 from dray.scheduler.settings import SchedulerSettings
 from dray.settings import DaemonSettings

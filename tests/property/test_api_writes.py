@@ -24,7 +24,7 @@ from dray.model import (
 from dray.names import RequestId
 from dray.scheduler.api.writes.core import projects as writes
 from dray.scheduler.api.writes.core.draft import Call, Draft
-from dray.scheduler.planning.reconcile.addresses import static_addresses
+from dray.scheduler.planning.reconcile.limits.addresses import static_addresses
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.fold import View, decode_change

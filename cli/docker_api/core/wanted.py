@@ -7,11 +7,11 @@ import json
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from dray.cli.docker_api.core.cluster_objects import PROCESSORS
+from dray.cli.docker_api.core.answers.cluster_objects import PROCESSORS
+from dray.cli.docker_api.core.answers.service_specs import service_spec
 from dray.cli.docker_api.core.compose_form import ComposeForm, Known, job_counts
 from dray.cli.docker_api.core.names import ProjectNames
 from dray.cli.docker_api.core.requests import part, parts, text, whole
-from dray.cli.docker_api.core.service_specs import service_spec
 from dray.cli.docker_api.core.values import Json
 from dray.compose import Loaded, LoadRequest, Problem, load
 from dray.errors import InvalidRequest

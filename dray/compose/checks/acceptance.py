@@ -21,7 +21,7 @@ from dray.compose.checks.engine import engine_problems
 from dray.compose.checks.listeners import Listeners
 from dray.compose.checks.placeholders import placeholder_mistakes
 from dray.compose.checks.routes import clashes, route_problem
-from dray.compose.project.xdray import KEY, suggestion
+from dray.compose.project.extensions.xdray import KEY, suggestion
 from dray.compose.treatment.lookup import findings
 from dray.model import (
     GLOBAL_KINDS,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import takewhile
 
 from dray.compose.checks.acceptance import contradictions
-from dray.compose.project.ingress import route_places
+from dray.compose.project.extensions.ingress import route_places
 from dray.compose.project.reader import Place
 from dray.compose.schema.xdray_keys import KEY
 from dray.model import ProjectSpec

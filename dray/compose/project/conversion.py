@@ -8,18 +8,18 @@ from itertools import chain
 from typing import Final
 
 from dray.compose.checks.engine import engine_problems, only_one
-from dray.compose.project import xdray
-from dray.compose.project.container import default_image
+from dray.compose.project.containers.container import default_image
+from dray.compose.project.containers.placeholders import with_placeholders
 from dray.compose.project.contradictions import check_project
+from dray.compose.project.extensions import xdray
 from dray.compose.project.files import config, is_left_out, secret, volume
-from dray.compose.project.job_volumes import with_job_volumes
 from dray.compose.project.networks import network
-from dray.compose.project.placeholders import with_placeholders
-from dray.compose.project.pre_start import with_jobs
 from dray.compose.project.reader import CanonicalView, Path, Place, Sheet
-from dray.compose.project.replica_volumes import with_own_volumes
 from dray.compose.project.result import Projected
-from dray.compose.project.rewriting import rewritten
+from dray.compose.project.rewrites.job_volumes import with_job_volumes
+from dray.compose.project.rewrites.pre_start import with_jobs
+from dray.compose.project.rewrites.replica_volumes import with_own_volumes
+from dray.compose.project.rewrites.rewriting import rewritten
 from dray.compose.project.service import awaited_ends, service_spec
 from dray.compose.treatment.lookup import (
     AVAILABLE,

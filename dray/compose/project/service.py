@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.project import ingress, xdray
-from dray.compose.project.autoscale import autoscale_by_labels
-from dray.compose.project.container import container
+from dray.compose.project.containers.container import container
+from dray.compose.project.containers.limits import reservations
 from dray.compose.project.deploy import endpoint_mode, mode, placement, restart, update
-from dray.compose.project.limits import reservations
+from dray.compose.project.extensions import ingress, xdray
+from dray.compose.project.extensions.autoscale import autoscale_by_labels
+from dray.compose.project.extensions.schedule import labelled_timing
 from dray.compose.project.networks import attachments, links, network_mode, ports
 from dray.compose.project.reader import Place
-from dray.compose.project.schedule import labelled_timing
 from dray.compose.types import COMPLETED
 from dray.errors import DrayError
 from dray.model import (

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
+from dray.compose.project.extensions.xdray import KEY
 from dray.compose.project.reader import Path
-from dray.compose.project.xdray import KEY
 from dray.compose.schema.keys import COMPOSE
 from dray.compose.schema.value_types import NAME_PATTERN
 from dray.compose.schema.value_types import Kind as KeyKind

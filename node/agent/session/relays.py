@@ -32,7 +32,7 @@ from dray.model import AttemptState, Member
 from dray.names import id_bytes
 from dray.node.agent.agent import Agent
 from dray.node.agent.core.task import TaskState
-from dray.node.agent.disk_format import Identity
+from dray.node.agent.disk.disk_format import Identity
 from dray.node.agent.logs import LogReader
 from dray.node.agent.session.image_fetch import fetched
 from dray.node.agent.session.port_forward import connection

@@ -38,13 +38,13 @@ from dray.model import (
 )
 from dray.names import ClusterId, NodeId, RandomIds, id_bytes, id_text
 from dray.node.agent.agent import Agent
-from dray.node.agent.contents import Content
 from dray.node.agent.core.assignment import NotAccepted, Refusing
-from dray.node.agent.data_folder import Disk
-from dray.node.agent.disk_format import Identity, NodeConfig
+from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.disk.disk_format import Identity, NodeConfig
 from dray.node.agent.faults import Faults
 from dray.node.agent.session.next_leader import is_silent, next_leader
 from dray.node.agent.session.reports import Reports
+from dray.node.agent.tasks.contents import Content
 from dray.node.certificate.files import Certificate
 from dray.node.interfaces import Discovery
 from dray.node.resources.core.clock_check import ClockCheck

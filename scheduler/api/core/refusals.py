@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from dray.scheduler.planning.placement import ClusterView, RefusalReason, TaskGroup
-from dray.scheduler.planning.placement.conditions import conditions, resource_reason
+from dray.scheduler.planning.placement.columns.request import Ask
+from dray.scheduler.planning.placement.constraints.conditions import conditions, resource_reason
 from dray.scheduler.planning.placement.node import RESOURCES, TASKS
-from dray.scheduler.planning.placement.request import Ask
 from dray.scheduler.planning.placement.room import Room
 from dray.units import format_bytes, format_cpus
 from dray.views import NodeRefusal

@@ -33,12 +33,13 @@ from dray.scheduler.api.context import Answer, Environment, States
 from dray.scheduler.api.core.lookup import find_node, services_of
 from dray.scheduler.api.reads.preview import Previews
 from dray.scheduler.api.writes.commit import Commits, Intent, Outcome
-from dray.scheduler.api.writes.core import nodes, projects, runs
-from dray.scheduler.api.writes.core.checks import check_project
-from dray.scheduler.api.writes.core.contents import contents_of
+from dray.scheduler.api.writes.core import projects, runs
+from dray.scheduler.api.writes.core.cluster import nodes
 from dray.scheduler.api.writes.core.draft import Call, Draft
 from dray.scheduler.api.writes.core.promotion import promote_service
-from dray.scheduler.api.writes.core.scaled import scale_notes
+from dray.scheduler.api.writes.core.rules.checks import check_project
+from dray.scheduler.api.writes.core.rules.contents import contents_of
+from dray.scheduler.api.writes.core.rules.scaled import scale_notes
 from dray.scheduler.api.writes.core.volume_moves import move_volume
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Orphan, RemoveOrphansResponse, RunOptions

@@ -27,7 +27,7 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.node_messages import AssignmentPush
-from dray.scheduler.planning.reconcile.volumes import is_local, name_in
+from dray.scheduler.planning.reconcile.data.volumes import is_local, name_in
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import Reach, has_placeholders, reach

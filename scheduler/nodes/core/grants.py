@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from dray.model import SlotKey
 from dray.names import NodeId, TaskId
 from dray.node_messages import Grant, GrantClaim, GrantReply, GrantRequest
-from dray.scheduler.planning.reconcile.situation import SINGLETON_MARGIN_S
+from dray.scheduler.planning.reconcile.inputs.situation import SINGLETON_MARGIN_S
 
 __all__ = ["GrantBook"]
 

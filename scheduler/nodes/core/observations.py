@@ -56,8 +56,8 @@ from dray.scheduler.nodes.core.conditions import (
     node_condition,
 )
 from dray.scheduler.nodes.core.traffic import Traffic
-from dray.scheduler.planning.reconcile.observed import NodeObservation, Observed
-from dray.scheduler.planning.reconcile.situation import SINGLETON_MARGIN_S
+from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, Observed
+from dray.scheduler.planning.reconcile.inputs.situation import SINGLETON_MARGIN_S
 from dray.sharded_map import ShardedMap
 from dray.views import Orphan
 

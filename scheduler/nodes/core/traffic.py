@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 
 from dray.model import DURATIONS_S, RequestCounts, RouteRequests, ServiceKey, ServiceRevision
 from dray.names import NodeId, TaskId
-from dray.scheduler.planning.reconcile.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
 __all__ = ["ENTRIES_MAX", "RATES_OVER_S", "Tally", "Traffic", "TrafficRates"]
 

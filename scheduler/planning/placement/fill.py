@@ -24,11 +24,16 @@ from typing import Final
 
 from dray.model import GPU_MILLIS_WHOLE, PackingPolicy
 from dray.node_attributes import NODE_LABELS
-from dray.scheduler.planning.placement.affinity import Cap, Nearness, nearness, port_room
-from dray.scheduler.planning.placement.arrays import NDArray, np
-from dray.scheduler.planning.placement.cluster import UNLIMITED, taken_from
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cluster import UNLIMITED, taken_from
+from dray.scheduler.planning.placement.columns.request import Ask, TaskGroup
+from dray.scheduler.planning.placement.constraints.affinity import (
+    Cap,
+    Nearness,
+    nearness,
+    port_room,
+)
 from dray.scheduler.planning.placement.node import TASKS
-from dray.scheduler.planning.placement.request import Ask, TaskGroup
 from dray.scheduler.planning.placement.room import (
     COST_MAX,
     COST_SHIFT,

@@ -13,11 +13,16 @@ from typing import Final
 
 from dray.model import GPU_MILLIS_WHOLE, SlotKey
 from dray.names import NodeId
-from dray.scheduler.planning.placement.affinity import is_kept_from, nearness, port_room, ports_fit
-from dray.scheduler.planning.placement.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.request import Ask, TaskGroup
+from dray.scheduler.planning.placement.constraints.affinity import (
+    is_kept_from,
+    nearness,
+    port_room,
+    ports_fit,
+)
 from dray.scheduler.planning.placement.fill import fill
 from dray.scheduler.planning.placement.order import turns_of
-from dray.scheduler.planning.placement.request import Ask, TaskGroup
 from dray.scheduler.planning.placement.room import NOWHERE, Room
 
 __all__ = ["Home", "home_of", "node_among"]

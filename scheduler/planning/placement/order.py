@@ -6,10 +6,14 @@ from collections.abc import Sequence
 from typing import Final, TypeAlias
 
 from dray.model import AffinityTarget, ServiceKey
-from dray.scheduler.planning.placement.arrays import NDArray, np
-from dray.scheduler.planning.placement.cluster import UNLIMITED, ClusterView, reservation_row
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cluster import (
+    UNLIMITED,
+    ClusterView,
+    reservation_row,
+)
+from dray.scheduler.planning.placement.columns.request import TaskGroup
 from dray.scheduler.planning.placement.node import TASKS
-from dray.scheduler.planning.placement.request import TaskGroup
 
 __all__ = ["turns_of"]
 

@@ -16,11 +16,11 @@ from itertools import combinations_with_replacement
 from typing import Final, NamedTuple, TypeAlias
 
 from dray.model import ServiceKey, ServiceSpec, SlotKey
-from dray.scheduler.planning.placement.arrays import NDArray, np
-from dray.scheduler.planning.placement.cluster import reservation_row, taken_from
-from dray.scheduler.planning.placement.conditions import conditions
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cluster import reservation_row, taken_from
+from dray.scheduler.planning.placement.columns.request import Ask, TaskGroup
+from dray.scheduler.planning.placement.constraints.conditions import conditions
 from dray.scheduler.planning.placement.node import PlacementNode, RunningShare
-from dray.scheduler.planning.placement.request import Ask, TaskGroup
 from dray.scheduler.planning.placement.result import Eviction, RefusalReason
 from dray.scheduler.planning.placement.room import Room, devices_fit
 

@@ -17,10 +17,22 @@ from typing import Any, Final, Generic, TypeVar
 
 from dray.model import PackingPolicy, ServiceKey, ServiceSpec
 from dray.names import NodeId
-from dray.scheduler.planning.placement.arrays import NDArray, np
-from dray.scheduler.planning.placement.cluster import UNLIMITED, ClusterView, NodeCounts, taken_from
-from dray.scheduler.planning.placement.filters import FixedMasks, fixed_masks
-from dray.scheduler.planning.placement.lineage import Kept
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cluster import (
+    UNLIMITED,
+    ClusterView,
+    NodeCounts,
+    taken_from,
+)
+from dray.scheduler.planning.placement.columns.lineage import Kept
+from dray.scheduler.planning.placement.columns.request import (
+    MODELS_MAX,
+    Ask,
+    TaskGroup,
+    ask_of,
+    gpu_demand,
+)
+from dray.scheduler.planning.placement.constraints.filters import FixedMasks, fixed_masks
 from dray.scheduler.planning.placement.node import (
     TASKS,
     PortUse,
@@ -29,7 +41,6 @@ from dray.scheduler.planning.placement.node import (
     kind_row,
     repels,
 )
-from dray.scheduler.planning.placement.request import MODELS_MAX, Ask, TaskGroup, ask_of, gpu_demand
 from dray.scheduler.planning.placement.score import (
     Columns,
     Mix,

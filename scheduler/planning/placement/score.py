@@ -25,7 +25,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from dray.scheduler.planning.placement.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 
 __all__ = [
     "BLENDS_SHARE",

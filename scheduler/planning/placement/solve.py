@@ -35,14 +35,14 @@ from dataclasses import replace
 from typing import Final
 
 from dray.scheduler.planning.placement.advice.explain import explain
-from dray.scheduler.planning.placement.arrays import np
-from dray.scheduler.planning.placement.cluster import ClusterView
-from dray.scheduler.planning.placement.conditions import conditions
+from dray.scheduler.planning.placement.columns.arrays import np
+from dray.scheduler.planning.placement.columns.cluster import ClusterView
+from dray.scheduler.planning.placement.columns.request import TaskGroup
+from dray.scheduler.planning.placement.constraints.conditions import conditions
 from dray.scheduler.planning.placement.fill import Filled, fill
 from dray.scheduler.planning.placement.household import Home, home_of, node_among
 from dray.scheduler.planning.placement.order import turns_of
 from dray.scheduler.planning.placement.preempt import evictions
-from dray.scheduler.planning.placement.request import TaskGroup
 from dray.scheduler.planning.placement.result import (
     Eviction,
     PlacedGroup,

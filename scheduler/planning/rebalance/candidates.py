@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from dray.compose.checks.engine import only_one
 from dray.model import AffinityTarget, RebalanceMode, ServiceKey, ServiceSpec
-from dray.scheduler.planning.placement.affinity import named_service
+from dray.scheduler.planning.placement.constraints.affinity import named_service
 from dray.scheduler.planning.rollout import GOING
 from dray.scheduler.store.core.snapshot import Snapshot
 

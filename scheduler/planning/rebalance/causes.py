@@ -12,7 +12,7 @@ from typing import Final
 
 from dray.model import NodeCondition
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.planning.rollout import GOING
 from dray.scheduler.store.core.records import MovesRecord, RebalancingRecord
 from dray.views import RebalanceSettings

@@ -17,8 +17,8 @@ from typing import Final
 
 from dray.model import GLOBAL_KINDS, NodeRecord, ServiceKey, ServiceRevision, SlotKey
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile.accepting_nodes import accepts_new
-from dray.scheduler.planning.reconcile.observed import Observed
+from dray.scheduler.planning.reconcile.inputs.accepting_nodes import accepts_new
+from dray.scheduler.planning.reconcile.inputs.observed import Observed
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["Wish", "Wishes", "idle_nodes"]

@@ -16,9 +16,9 @@ from dray.model import Assignment, RebalanceMode, ServiceKey, SlotKey
 from dray.names import NodeId
 from dray.scheduler.planning.placement import Move, MoveGoal, plan_moves
 from dray.scheduler.planning.rebalance.candidates import staying
-from dray.scheduler.planning.reconcile.disruption_budget import is_disturbed
-from dray.scheduler.planning.reconcile.situation import Situation
-from dray.scheduler.planning.reconcile.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.limits.disruption_budget import is_disturbed
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.store.core.records import MovesRun, RebalancingRecord, TaskMove
 from dray.scheduler.store.core.snapshot import Snapshot

@@ -29,8 +29,8 @@ from dray.scheduler.planning.rebalance.causes import (
     still_in_use,
 )
 from dray.scheduler.planning.rebalance.next_moves import GOALS, PLANNED_MAX, extended, tasks_of
-from dray.scheduler.planning.reconcile.situation import Situation
-from dray.scheduler.planning.reconcile.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.store.core.records import (
     MovesRecord,

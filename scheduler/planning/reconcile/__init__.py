@@ -20,10 +20,10 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictPut,
     VolumeRemoval,
 )
-from dray.scheduler.planning.reconcile.observed import NodeObservation, Observed
+from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, Observed
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.reconcile.plan import Scope, reconcile
 from dray.scheduler.planning.reconcile.services import subject_of
-from dray.scheduler.planning.reconcile.task_index import AssignedTask, TaskIndex
 
 __all__ = [
     "Action",

@@ -8,7 +8,7 @@ from typing import TypeAlias
 
 from dray.model import ServiceRecord, ServiceRevision, SlotKey, StoreRevision, UpdateOrder
 from dray.names import NodeId, TaskId
-from dray.scheduler.planning.placement.request import Household
+from dray.scheduler.planning.placement.columns.request import Household
 from dray.scheduler.store.core.records import (
     CronVerdict,
     JobVerdict,

@@ -13,10 +13,10 @@ from collections.abc import Mapping
 from dray.model import ServiceKey, ServiceModeKind, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.nodes.core.subnets import subnet_number
-from dray.scheduler.planning.placement.eligibility import suits
+from dray.scheduler.planning.placement.constraints.eligibility import suits
 from dray.scheduler.planning.reconcile.actions import ActionReason
-from dray.scheduler.planning.reconcile.situation import Situation
-from dray.scheduler.planning.reconcile.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
 __all__ = ["homes_of", "numbers_of_nodes", "outlasts_update", "why_unwanted"]
 

@@ -34,8 +34,8 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictPut,
 )
 from dray.scheduler.planning.reconcile.global_slots import homes_of
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.planning.reconcile.services import ServicePlan, plan_service, subject_of
-from dray.scheduler.planning.reconcile.situation import Situation
 from dray.scheduler.planning.reconcile.slots import end_all
 from dray.scheduler.store.core.records import CronVerdict, JobVerdict, RunVerdict
 

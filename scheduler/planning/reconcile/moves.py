@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from dray.model import ServiceKey, SlotKey
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile.actions import ActionReason
-from dray.scheduler.planning.reconcile.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.records import MovesRecord
 
 __all__ = ["Leaving", "leaving_tasks", "moving_slots"]

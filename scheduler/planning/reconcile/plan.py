@@ -35,14 +35,14 @@ from dray.scheduler.planning.reconcile.actions import (
     RunDrop,
     VerdictChange,
 )
-from dray.scheduler.planning.reconcile.households import Households
+from dray.scheduler.planning.reconcile.data.households import Households
+from dray.scheduler.planning.reconcile.inputs.observed import Observed
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.jobs import plan_clock, plan_run
-from dray.scheduler.planning.reconcile.observed import Observed
 from dray.scheduler.planning.reconcile.project_removal import removed_projects
 from dray.scheduler.planning.reconcile.services import ServicePlan, plan_service, subject_of
-from dray.scheduler.planning.reconcile.situation import Situation
 from dray.scheduler.planning.reconcile.slots import end_all
-from dray.scheduler.planning.reconcile.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.verdicts import loose_ends, verdict_key
 from dray.scheduler.store.core.snapshot import Snapshot
 

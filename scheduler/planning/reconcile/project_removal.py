@@ -24,7 +24,7 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictDrop,
     VolumeRemoval,
 )
-from dray.scheduler.planning.reconcile.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.templates.swarm import could_be, has_placeholders
 

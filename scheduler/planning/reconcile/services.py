@@ -34,28 +34,28 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictDrop,
     VerdictPut,
 )
-from dray.scheduler.planning.reconcile.addresses import foreign_addresses
-from dray.scheduler.planning.reconcile.dependencies import unmet_completion, unmet_dependency
-from dray.scheduler.planning.reconcile.disruption_budget import held_back
-from dray.scheduler.planning.reconcile.global_slots import (
-    homes_of,
-    numbers_of_nodes,
-    outlasts_update,
-    why_unwanted,
-)
-from dray.scheduler.planning.reconcile.room_at_most import FEW, room_at_most
-from dray.scheduler.planning.reconcile.singletons import waits_of_singleton
-from dray.scheduler.planning.reconcile.situation import Situation
-from dray.scheduler.planning.reconcile.slots import Slot, WellSlots, end_all, first_task, plan_slot
-from dray.scheduler.planning.reconcile.task_index import AssignedTask
-from dray.scheduler.planning.reconcile.traffic import traffic_of
-from dray.scheduler.planning.reconcile.volumes import (
+from dray.scheduler.planning.reconcile.data.volumes import (
     Pinning,
     nodes_with,
     own_data,
     pinning_of,
     volume_keys,
 )
+from dray.scheduler.planning.reconcile.global_slots import (
+    homes_of,
+    numbers_of_nodes,
+    outlasts_update,
+    why_unwanted,
+)
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.inputs.traffic import traffic_of
+from dray.scheduler.planning.reconcile.limits.addresses import foreign_addresses
+from dray.scheduler.planning.reconcile.limits.dependencies import unmet_completion, unmet_dependency
+from dray.scheduler.planning.reconcile.limits.disruption_budget import held_back
+from dray.scheduler.planning.reconcile.limits.room_at_most import FEW, room_at_most
+from dray.scheduler.planning.reconcile.limits.singletons import waits_of_singleton
+from dray.scheduler.planning.reconcile.slots import Slot, WellSlots, end_all, first_task, plan_slot
 from dray.scheduler.planning.rollout import GOING, RolloutStep, SlotView, advance, target_of
 from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict
 from dray.views import RolloutState

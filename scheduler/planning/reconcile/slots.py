@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 from dray.model import ServiceRevision, ServiceSpec, SlotKey, UpdateOrder
 from dray.names import NodeId
-from dray.scheduler.planning.placement.eligibility import suits
+from dray.scheduler.planning.placement.constraints.eligibility import suits
 from dray.scheduler.planning.reconcile.actions import (
     Action,
     ActionReason,
@@ -25,8 +25,8 @@ from dray.scheduler.planning.reconcile.actions import (
     MoveTask,
     StopTask,
 )
-from dray.scheduler.planning.reconcile.situation import Situation
-from dray.scheduler.planning.reconcile.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.snapshot import VolumeKey
 
 __all__ = ["Slot", "WellSlots", "end_all", "first_task", "plan_slot"]

@@ -16,7 +16,7 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictDrop,
     VerdictPut,
 )
-from dray.scheduler.planning.reconcile.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.store.core.keys import (
     assignment_key,
     cron_key,

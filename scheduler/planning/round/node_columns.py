@@ -35,7 +35,7 @@ from dray.scheduler.planning.placement import (
     folded,
 )
 from dray.scheduler.planning.reconcile import ActionReason, CreateTask, MoveTask, Observed
-from dray.scheduler.planning.reconcile.accepting_nodes import accepts_new
+from dray.scheduler.planning.reconcile.inputs.accepting_nodes import accepts_new
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["NodeColumns", "groups_of"]

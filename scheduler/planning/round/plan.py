@@ -19,7 +19,7 @@ from dray.scheduler.planning.reconcile import (
     Scope,
     reconcile,
 )
-from dray.scheduler.planning.reconcile.task_index import AssignedTask, TaskIndex
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.round.displaced import displaced
 from dray.scheduler.planning.round.needless_room import without_moves
 from dray.scheduler.planning.round.node_columns import NodeColumns, groups_of

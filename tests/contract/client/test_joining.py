@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from dray.access.authority import Authority
-from dray.cli.joining import enter
+from dray.cli.access.joining import enter
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.services import Unattended
 from dray.cli.machine.steps import Steps
+from dray.cli.machine.supervision.services import Unattended
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
 from dray.views import TokenKind

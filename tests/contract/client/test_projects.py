@@ -34,7 +34,7 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.names import RequestId
-from dray.scheduler.api.writes.core.checks import check_project
+from dray.scheduler.api.writes.core.rules.checks import check_project
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import RolloutVerdict

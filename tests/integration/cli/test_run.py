@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.machine.control import ask, listening, serve
-from dray.cli.machine.daemons import Daemon
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.services import Unattended, control_socket
-from dray.cli.machine.supervisor import END_ORDER, Supervisor
+from dray.cli.machine.supervision.control import ask, listening, serve
+from dray.cli.machine.supervision.daemons import Daemon
+from dray.cli.machine.supervision.services import Unattended, control_socket
+from dray.cli.machine.supervision.supervisor import END_ORDER, Supervisor
 from dray.cli.processes import DRAY
 from dray.retry import Backoff
 

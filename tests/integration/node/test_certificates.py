@@ -26,7 +26,7 @@ from dray.errors import PermissionDenied
 from dray.log import get_logger
 from dray.model import ClusterRecord, GossipKey, StoreRevision
 from dray.names import NodeId, RandomIds, SchedulerId, id_bytes, id_text
-from dray.node.agent.disk_format import unpack_identity
+from dray.node.agent.disk.disk_format import unpack_identity
 from dray.node.certificate.contact import SchedulerContact, try_schedulers
 from dray.node.certificate.doctor import certificate_problems
 from dray.node.certificate.files import Certificate

@@ -35,13 +35,13 @@ from dray.model import (
 )
 from dray.names import NodeId, SchedulerId, id_text
 from dray.node.agent.agent import Agent, AgentParts, AgentSettings
-from dray.node.agent.contents import ContentFiles
-from dray.node.agent.data_folder import Disk
+from dray.node.agent.disk.data_folder import Disk
 from dray.node.agent.faults import Faults
 from dray.node.agent.session.relays import RelayParts, Relays
 from dray.node.agent.session.reports import Reports
 from dray.node.agent.session.stream import Session, SessionParts, SessionSettings
 from dray.node.agent.standalone import EmptyView, NoDiscovery, PlainNetwork
+from dray.node.agent.tasks.contents import ContentFiles
 from dray.node.certificate.files import Certificate
 from dray.node.dns.service import NodeDns
 from dray.node.resources.core.usage_history import RecentUsage

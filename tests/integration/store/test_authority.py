@@ -27,7 +27,7 @@ from dray.scheduler.access.certificates import sealed
 from dray.scheduler.access.core.store_authority import behind, store_ids
 from dray.scheduler.access.store_identity import StoreIdentity
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
-from dray.scheduler.api.writes.core import authorities
+from dray.scheduler.api.writes.core.cluster import authorities
 from dray.scheduler.api.writes.core.draft import Call, Draft
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import AUTHORITY, CLUSTER, scheduler_key

@@ -7,7 +7,7 @@ import pytest
 from dray.model import NodeCondition
 from dray.names import NodeId
 from dray.scheduler.leader import round as rounds
-from dray.scheduler.planning.reconcile.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.planning.round.transactions import fences_of
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare

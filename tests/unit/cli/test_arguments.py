@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from dray.cli.app import _parser, main
-from dray.cli.arguments import moment_unix_s
+from dray.cli.command_line.arguments import moment_unix_s
 
 NOW_S = 1_700_000_000.0  # 2023-11-14T22:13:20Z
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli import completable
 from dray.cli.app import VERBS, help_of, main
-from dray.cli.completable import kind_of
+from dray.cli.command_line import completable
+from dray.cli.command_line.completable import kind_of
 from dray.errors import Unavailable
 
 

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from dray.cli.app import main
-from dray.cli.arguments import add_compose
+from dray.cli.command_line.arguments import add_compose
 from dray.cli.compose.files import load_request
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.compose import Loaded, LoadRequest, load

@@ -16,6 +16,7 @@ from rich.console import Console
 
 from dray.cli.app import _parser, main
 from dray.cli.archives import Packed, unpack
+from dray.cli.command_line.targets import Named, named, services_of
 from dray.cli.commands.cp import _elsewhere
 from dray.cli.commands.exec import _start
 from dray.cli.commands.up import _is_cluster, _tell_orphans, say_where
@@ -25,7 +26,6 @@ from dray.cli.exit_status import UsageError
 from dray.cli.screen.status_line import StatusLine
 from dray.cli.screen.top import screen
 from dray.cli.settings import CliSettings
-from dray.cli.targets import Named, named, services_of
 from dray.cli.views.changes import update_lines
 from dray.cli.views.details import ExplainView
 from dray.cli.views.lists import container_ids

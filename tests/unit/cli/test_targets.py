@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from dray.cli.app import _meant, _parser
+from dray.cli.command_line.targets import project_if_said, project_of
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
-from dray.cli.targets import project_if_said, project_of
 
 BY_PROJECT = {
     "down": (),

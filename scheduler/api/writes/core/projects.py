@@ -37,14 +37,14 @@ from dray.scheduler.api.core.lookup import (
     revisions_of,
     services_of,
 )
-from dray.scheduler.api.writes.core.checks import REPLICAS_MAX, check_project, check_room
-from dray.scheduler.api.writes.core.contents import without_bytes
 from dray.scheduler.api.writes.core.draft import Call, Draft, check_revision
-from dray.scheduler.api.writes.core.full_names import check_full_names
-from dray.scheduler.api.writes.core.published_ports import with_ports
-from dray.scheduler.api.writes.core.scaled import as_scaled, check_scale, project_as_scaled
+from dray.scheduler.api.writes.core.rules.checks import REPLICAS_MAX, check_project, check_room
+from dray.scheduler.api.writes.core.rules.contents import without_bytes
+from dray.scheduler.api.writes.core.rules.full_names import check_full_names
+from dray.scheduler.api.writes.core.rules.published_ports import with_ports
+from dray.scheduler.api.writes.core.rules.scaled import as_scaled, check_scale, project_as_scaled
+from dray.scheduler.api.writes.core.rules.volumes import with_volumes
 from dray.scheduler.api.writes.core.transaction import ReplyMaker, ServiceEdit, project_draft
-from dray.scheduler.api.writes.core.volumes import with_volumes
 from dray.scheduler.store.core.keys import project_key
 from dray.scheduler.store.core.records import ProjectRecord, RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot

@@ -11,7 +11,7 @@ from dray.model import JobRun, ServiceKey, ServiceRecord, StoreRevision
 from dray.names import check_label
 from dray.scheduler.api.core.lookup import find_project, find_service, refuse_damaged
 from dray.scheduler.api.writes.core.draft import Call, Draft, check_revision
-from dray.scheduler.api.writes.core.quotas import takes_quota
+from dray.scheduler.api.writes.core.rules.quotas import takes_quota
 from dray.scheduler.planning.jobs.runs import asked_of, free_number, run_of
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import project_key, service_key, user_key

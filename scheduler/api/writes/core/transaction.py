@@ -29,9 +29,9 @@ from dray.model import (
     StoreRevision,
 )
 from dray.scheduler.api.core.lookup import services_of
-from dray.scheduler.api.writes.core.addresses import check_static, claims, free_vip, has_vip
 from dray.scheduler.api.writes.core.draft import Call, Draft
-from dray.scheduler.api.writes.core.quotas import takes_quota
+from dray.scheduler.api.writes.core.rules.addresses import check_static, claims, free_vip, has_vip
+from dray.scheduler.api.writes.core.rules.quotas import takes_quota
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import (
     PORTS,

@@ -23,8 +23,8 @@ from dray.model import GLOBAL_KINDS, ServiceKey, ServiceSpec
 from dray.names import NodeId
 from dray.scheduler.planning.placement.advice.evening import WORTH_MIN
 from dray.scheduler.planning.placement.advice.moves import Move, is_movable, loads_of, successors
-from dray.scheduler.planning.placement.arrays import NDArray, np
-from dray.scheduler.planning.placement.cluster import ClusterView, folded
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cluster import ClusterView, folded
 from dray.scheduler.planning.placement.fill import apart_most
 from dray.scheduler.planning.placement.node import PlacementNode, RunningShare
 from dray.scheduler.planning.placement.result import PlacedGroup

@@ -19,11 +19,11 @@ from typing import Final
 
 from dray.model import ServiceKey, ServiceSpec
 from dray.scheduler.planning.placement.advice.moves import Move, is_movable, successors
-from dray.scheduler.planning.placement.arrays import NDArray, np
-from dray.scheduler.planning.placement.cluster import ClusterView
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cluster import ClusterView
+from dray.scheduler.planning.placement.columns.request import TaskGroup
 from dray.scheduler.planning.placement.fill import fill, node_share
 from dray.scheduler.planning.placement.node import PlacementNode
-from dray.scheduler.planning.placement.request import TaskGroup
 from dray.scheduler.planning.placement.room import Room
 
 __all__ = ["WORTH_MIN", "evened"]

@@ -12,12 +12,12 @@ from typing import Final
 from dray.model import GLOBAL_KINDS, GPU_MILLIS_WHOLE, ConstraintOp, PlacementConstraint, SlotKey
 from dray.node_attributes import ENGINE_LABELS, NODE_LABELS, attribute_name
 from dray.scheduler.planning.placement.advice.smallest_change import AMOUNTS, more_per_node, shrunk
-from dray.scheduler.planning.placement.arrays import NDArray, np
-from dray.scheduler.planning.placement.conditions import first_reasons, resource_reason
-from dray.scheduler.planning.placement.eligibility import meets
-from dray.scheduler.planning.placement.filters import Mask
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.request import Ask, TaskGroup
+from dray.scheduler.planning.placement.constraints.conditions import first_reasons, resource_reason
+from dray.scheduler.planning.placement.constraints.eligibility import meets
+from dray.scheduler.planning.placement.constraints.filters import Mask
 from dray.scheduler.planning.placement.node import RESOURCES, TASKS, PlacementNode
-from dray.scheduler.planning.placement.request import Ask, TaskGroup
 from dray.scheduler.planning.placement.result import Nearest, RefusalReason, Shortage, Unplaced
 from dray.scheduler.planning.placement.room import Room
 from dray.units import format_bytes, format_cpus

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 
 from dray.model import ServiceKey, ServiceModeKind, ServiceSpec, SlotKey
 from dray.names import NodeId
-from dray.scheduler.planning.placement.arrays import NDArray, np
-from dray.scheduler.planning.placement.cluster import ClusterView
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cluster import ClusterView
+from dray.scheduler.planning.placement.columns.request import TaskGroup
 from dray.scheduler.planning.placement.node import RunningShare
-from dray.scheduler.planning.placement.request import TaskGroup
 
 __all__ = ["Move", "is_movable", "loads_of", "successors"]
 

@@ -16,8 +16,8 @@ from dray.names import NodeId
 from dray.scheduler.planning.placement.advice.compaction import compacted
 from dray.scheduler.planning.placement.advice.evening import evened
 from dray.scheduler.planning.placement.advice.moves import Move
-from dray.scheduler.planning.placement.cluster import ClusterView
-from dray.scheduler.planning.placement.lineage import Lineage
+from dray.scheduler.planning.placement.columns.cluster import ClusterView
+from dray.scheduler.planning.placement.columns.lineage import Lineage
 
 __all__ = ["Move", "MoveGoal", "MovePlan", "plan_moves"]
 

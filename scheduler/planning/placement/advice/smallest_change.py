@@ -13,13 +13,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.model import GPU_MILLIS_WHOLE, UpdateOrder
-from dray.scheduler.planning.placement.affinity import nearness, port_room
-from dray.scheduler.planning.placement.arrays import NDArray, np
-from dray.scheduler.planning.placement.cluster import UNLIMITED, reservation_row
-from dray.scheduler.planning.placement.conditions import resource_reason
-from dray.scheduler.planning.placement.filters import Mask
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cluster import UNLIMITED, reservation_row
+from dray.scheduler.planning.placement.columns.request import Ask, TaskGroup
+from dray.scheduler.planning.placement.constraints.affinity import nearness, port_room
+from dray.scheduler.planning.placement.constraints.conditions import resource_reason
+from dray.scheduler.planning.placement.constraints.filters import Mask
 from dray.scheduler.planning.placement.node import RESOURCES
-from dray.scheduler.planning.placement.request import Ask, TaskGroup
 from dray.scheduler.planning.placement.result import RefusalReason, Shortage
 from dray.scheduler.planning.placement.room import Room
 

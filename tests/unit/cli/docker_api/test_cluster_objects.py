@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from dray.addresses import HostPort
-from dray.cli.docker_api.core.cluster_info import swarm_info, unreachable_info
-from dray.cli.docker_api.core.cluster_objects import (
+from dray.cli.docker_api.core.answers.cluster_info import swarm_info, unreachable_info
+from dray.cli.docker_api.core.answers.cluster_objects import (
     StoredProject,
     configs,
     manager_ids,

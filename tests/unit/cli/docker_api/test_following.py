@@ -26,7 +26,7 @@ from dray.clock import ManualClock
 from dray.errors import PermissionDenied, Unavailable
 from dray.model import ClusterRecord, Event, EventKind, EventLevel
 from dray.node.agent.core.identity import NodeConfig
-from dray.node.agent.data_folder import Disk
+from dray.node.agent.disk.data_folder import Disk
 from tests.builders import CLUSTER_ID, a_node, task_id
 
 OLD, NEW = HostPort("192.0.2.1", 7400), HostPort("192.0.2.2", 7400)

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from dray.cli.docker_api.core.answers.service_specs import service_spec
+from dray.cli.docker_api.core.answers.services import services
 from dray.cli.docker_api.core.names import NO_STACK, ProjectNames, service_id
-from dray.cli.docker_api.core.service_specs import service_spec
-from dray.cli.docker_api.core.services import services
 from dray.cli.docker_api.core.values import object_id
 from dray.model import (
     BindOptions,

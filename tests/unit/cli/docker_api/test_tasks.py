@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from dray.cli.docker_api.core.answers.tasks import TaskContext, task_entry, with_last_resort
 from dray.cli.docker_api.core.names import ProjectNames
-from dray.cli.docker_api.core.tasks import TaskContext, task_entry, with_last_resort
 from dray.model import (
     AttemptReport,
     AttemptState,

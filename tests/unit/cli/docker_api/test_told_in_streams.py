@@ -6,15 +6,15 @@ import json
 
 import pytest
 
-from dray.cli.docker_api.core.entries import parse_filters
-from dray.cli.docker_api.core.log_frames import LogFormat, log_line
-from dray.cli.docker_api.core.names import service_id
-from dray.cli.docker_api.core.swarm_events import (
+from dray.cli.docker_api.core.answers.log_frames import LogFormat, log_line
+from dray.cli.docker_api.core.answers.swarm_events import (
     event_message,
     is_engine_wanted,
     is_swarm_wanted,
     is_wanted,
 )
+from dray.cli.docker_api.core.entries import parse_filters
+from dray.cli.docker_api.core.names import service_id
 from dray.model import Event, EventKind, EventLevel
 from dray.views import LogLine, LogStream
 from tests.builders import a_slot, node_id, task_id

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
+from dray.cli.docker_api.core.answers.service_specs import service_spec
 from dray.cli.docker_api.core.names import NO_STACK, ProjectNames, known_names
 from dray.cli.docker_api.core.requests import json_of
-from dray.cli.docker_api.core.service_specs import service_spec
 from dray.cli.docker_api.core.values import object_id
 from dray.cli.docker_api.core.wanted import changed_service, new_service
 from dray.errors import InvalidRequest, NotFound

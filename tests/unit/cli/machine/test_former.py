@@ -17,7 +17,7 @@ from dray.cli.machine.layout import Layout
 from dray.cli.settings import CliSettings
 from dray.model import ClusterRecord
 from dray.node.agent.core.identity import NodeConfig
-from dray.node.agent.data_folder import Disk
+from dray.node.agent.disk.data_folder import Disk
 from tests.builders import CLUSTER_ID, a_node
 
 FORMER = Former("n1", "192.0.2.1", "unix:///run/docker.sock", (), Path("/var/lib/dray/node"))

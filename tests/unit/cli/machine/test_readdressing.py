@@ -11,8 +11,8 @@ from dray.cli.app import main
 from dray.cli.exit_status import ExitCode
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.readdressing import Readdressing
-from dray.cli.machine.services import Unattended
 from dray.cli.machine.store.address import _check_alone
+from dray.cli.machine.supervision.services import Unattended
 from dray.errors import FailedPrecondition
 
 OWN_ETCD = 'scheduler = ["192.0.2.1:7400"]\nname = "n1"\nadvertise = "192.0.2.1"\ninsecure = true\n'

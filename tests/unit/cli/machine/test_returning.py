@@ -14,9 +14,9 @@ from dray.access.authority import Authority, key_pem, new_key
 from dray.access.lineage import Lineage
 from dray.access.token import Token
 from dray.addresses import HostPort
+from dray.cli.access.joining import Admitted
 from dray.cli.commands.join import prepared
 from dray.cli.context import Context
-from dray.cli.joining import Admitted
 from dray.cli.machine import setup
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.setup import Place, Setup
@@ -27,7 +27,7 @@ from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
 from dray.model import ClusterRecord
 from dray.node.agent.core.identity import NodeConfig
-from dray.node.agent.data_folder import Disk
+from dray.node.agent.disk.data_folder import Disk
 from dray.tls import Tls
 from dray.views import JoinResponse, ManagerKeys
 from tests.builders import CLUSTER_ID, a_node

@@ -11,7 +11,12 @@ import pytest
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.packaged import complete
 from dray.cli.machine.removal import own_files
-from dray.cli.machine.services import AT_ONCE, Systemd, Unattended, services_of_this_machine
+from dray.cli.machine.supervision.services import (
+    AT_ONCE,
+    Systemd,
+    Unattended,
+    services_of_this_machine,
+)
 from dray.errors import FailedPrecondition
 
 

@@ -17,6 +17,7 @@ from cryptography import x509
 from dray.access.authority import Authority
 from dray.access.lineage import Lineage
 from dray.atomic_files import write_file
+from dray.cli.access.passphrase import passphrase
 from dray.cli.app import main
 from dray.cli.exit_status import UsageError
 from dray.cli.machine.layout import Layout
@@ -41,7 +42,6 @@ from dray.cli.machine.store.sealed import (
     unsealed,
 )
 from dray.cli.machine.store.settings import known_as, store_settings
-from dray.cli.passphrase import passphrase
 from dray.errors import FailedPrecondition, InvalidRequest
 from tests.unit.cli.machine.test_steps import Daemons
 

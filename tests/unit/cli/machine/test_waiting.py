@@ -15,8 +15,8 @@ import pytest
 from dray.access.authority import Authority
 from dray.cli.machine import readdressing, setup
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.services import Unattended
 from dray.cli.machine.store import address
+from dray.cli.machine.supervision.services import Unattended
 from dray.clock import SystemClock
 from dray.errors import DeadlineExceeded, Unavailable
 from dray.model import NodeCondition

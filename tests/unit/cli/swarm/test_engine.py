@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dray.cli.docker_api.core.log_frames import frame
+from dray.cli.docker_api.core.answers.log_frames import frame
 from dray.cli.docker_api.engine import EngineReply
 from dray.cli.swarm.core.held import as_before, stopped_spec
 from dray.cli.swarm.reading import read_swarm

@@ -38,10 +38,10 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.node.agent.agent import END_TOLD_S
-from dray.node.agent.contents import Content
 from dray.node.agent.core.assignment import Refusing
 from dray.node.agent.core.container_request import registry_of
-from dray.node.agent.task_steps import LAST_LINES, LAST_OUTPUT_TIMEOUT_S
+from dray.node.agent.tasks.contents import Content
+from dray.node.agent.tasks.task_steps import LAST_LINES, LAST_OUTPUT_TIMEOUT_S
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import Call, FakeEngine, FakeProgram
 from dray.node.runtime.interface import (

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from dray.node.agent.contents import credentials_in
+from dray.node.agent.tasks.contents import credentials_in
 from dray.node.runtime.interface import Refused, RegistryCredentials
 
 

@@ -23,11 +23,11 @@ from dray.model import (
     StoreRevision,
 )
 from dray.names import id_text
-from dray.node.agent.atomic_files import read_file, write_file
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.task import StopCause, TaskState
-from dray.node.agent.data_folder import Disk
-from dray.node.agent.disk_format import (
+from dray.node.agent.disk.atomic_files import read_file, write_file
+from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.disk.disk_format import (
     NodeConfig,
     pack_assignment,
     pack_config,

@@ -13,7 +13,7 @@ import pytest
 from dray.docker_sockets import ALL_CALLS, QUESTIONS
 from dray.errors import Unavailable
 from dray.model import Mount, MountKind
-from dray.node.agent.docker_sockets import DockerSockets
+from dray.node.agent.tasks.docker_sockets import DockerSockets
 from tests.builders import a_container
 
 SOCKET = Mount(MountKind.BIND, "/var/run/docker.sock", "/docker.sock", read_only=True)

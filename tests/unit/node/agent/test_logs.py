@@ -14,9 +14,9 @@ import pytest
 from dray.clock import SystemClock
 from dray.errors import Unavailable
 from dray.model import AttemptState, RestartPolicy, SlotKey
-from dray.node.agent import outputs
+from dray.node.agent.disk import outputs
+from dray.node.agent.disk.outputs import KEPT_BYTES_MAX, KEPT_OF_JOB_MAX
 from dray.node.agent.logs import QUEUE_LINES_MAX, LogReader
-from dray.node.agent.outputs import KEPT_BYTES_MAX, KEPT_OF_JOB_MAX
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import LogQuery as ContainerLogs

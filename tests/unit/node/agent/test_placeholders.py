@@ -23,9 +23,9 @@ from dray.model import (
     TaskSpecEntry,
     VolumeSpec,
 )
-from dray.node.agent.contents import Content, ContentFiles, Fill
 from dray.node.agent.core.container_request import FileRequest, Work
 from dray.node.agent.core.placeholders import placeholders, with_placeholders
+from dray.node.agent.tasks.contents import Content, ContentFiles, Fill
 from dray.node.core.volumes import VolumePlan, volume_plan
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import FakeEngine

@@ -26,7 +26,7 @@ from dray.node.agent.core.task import (
 )
 from dray.node.agent.sleeping import CLOSED_LOOK_S, IDLE_S, LOOK_S, Sleeping
 from dray.node.agent.standalone import PlainNetwork
-from dray.node.agent.task_table import TaskTable
+from dray.node.agent.tasks.task_table import TaskTable
 from tests.builders import a_slot, task_id
 
 S = AttemptState

@@ -11,13 +11,13 @@ import pytest
 from dray.clock import ManualClock
 from dray.errors import Unavailable
 from dray.model import AttemptState, ProjectParts, ServiceKey
-from dray.node.agent.contents import ContentFiles
 from dray.node.agent.core.container_request import Work, container_request
 from dray.node.agent.core.task import ContainerStopped, Event, StopCause, TaskState
 from dray.node.agent.logs import Followed
-from dray.node.agent.platforms import Platforms
 from dray.node.agent.standalone import PlainNetwork
-from dray.node.agent.task_steps import Steps
+from dray.node.agent.tasks.contents import ContentFiles
+from dray.node.agent.tasks.platforms import Platforms
+from dray.node.agent.tasks.task_steps import Steps
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import ContainerNetwork, ContainerState, Created

@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from dray.node.agent.platforms import read_emulated
+from dray.node.agent.tasks.platforms import read_emulated
 from dray.node.runtime.core.platforms import architectures, is_foreign
 
 ARM64: Final = "7f454c460201010000000000000000000200b700"

@@ -11,7 +11,7 @@ from dray.errors import FailedPrecondition
 from dray.model import ClusterRecord, StoreRevision
 from dray.names import RequestId
 from dray.scheduler.access.core.authorities import in_use, outdated
-from dray.scheduler.api.writes.core import authorities
+from dray.scheduler.api.writes.core.cluster import authorities
 from dray.scheduler.api.writes.core.draft import Call
 from dray.scheduler.store.core.keys import AUTHORITY
 from dray.scheduler.store.core.records import AuthorityRecord, SigningKey

@@ -12,8 +12,8 @@ from dray.model import ClusterRecord, ContentKind, ContentRef, StoreRevision
 from dray.names import RequestId, SchedulerId
 from dray.scheduler.access.core.secrets_keys import begun, first_record, keys_of, lacking, left
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer, number_of
+from dray.scheduler.api.writes.core.cluster.secrets_keys import retire, rotate
 from dray.scheduler.api.writes.core.draft import Call
-from dray.scheduler.api.writes.core.secrets_keys import retire, rotate
 from dray.scheduler.store.core.records import ContentRecord, SchedulerRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import CLUSTER_ID, an_id

@@ -11,7 +11,7 @@ from dray.errors import FailedPrecondition
 from dray.model import ClusterRecord, StoreRevision
 from dray.names import RequestId, SchedulerId
 from dray.scheduler.access.core.store_authority import Held, behind, has_turn, store_ids
-from dray.scheduler.api.writes.core import authorities
+from dray.scheduler.api.writes.core.cluster import authorities
 from dray.scheduler.api.writes.core.draft import Call
 from dray.scheduler.store.core.keys import AUTHORITY
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord, SigningKey

@@ -15,9 +15,9 @@ from dray.model import (
     ServiceRevision,
 )
 from dray.names import RequestId
-from dray.scheduler.api.writes.core.checks import check_project, check_room
 from dray.scheduler.api.writes.core.draft import Call
 from dray.scheduler.api.writes.core.projects import has_failed, revert_service
+from dray.scheduler.api.writes.core.rules.checks import check_project, check_room
 from dray.scheduler.store.core.records import JobVerdict, ProjectRecord, RolloutVerdict
 from dray.views import RolloutState
 from tests.builders import a_key, a_node, a_record, a_service, a_slot, a_snapshot, an_id

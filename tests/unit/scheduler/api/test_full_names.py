@@ -8,7 +8,7 @@ import pytest
 
 from dray.errors import AlreadyExists
 from dray.model import NetworkSpec, ProjectSpec, VolumeSpec
-from dray.scheduler.api.writes.core.full_names import check_full_names
+from dray.scheduler.api.writes.core.rules.full_names import check_full_names
 from dray.scheduler.store.core.records import ProjectRecord
 from tests.builders import a_snapshot
 

@@ -23,10 +23,10 @@ from dray.model import (
     TaintEffect,
 )
 from dray.names import RequestId
-from dray.scheduler.api.writes.core.access import set_user
+from dray.scheduler.api.writes.core.cluster.access import set_user
 from dray.scheduler.api.writes.core.draft import Call
 from dray.scheduler.api.writes.core.projects import scale_services
-from dray.scheduler.api.writes.core.quotas import takes_quota
+from dray.scheduler.api.writes.core.rules.quotas import takes_quota
 from dray.scheduler.store.core.keys import user_key
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot

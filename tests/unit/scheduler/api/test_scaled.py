@@ -16,7 +16,7 @@ from dray.scheduler.api.writes.core.projects import (
     revert_service,
     scale_services,
 )
-from dray.scheduler.api.writes.core.scaled import scale_notes
+from dray.scheduler.api.writes.core.rules.scaled import scale_notes
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ChangeKind

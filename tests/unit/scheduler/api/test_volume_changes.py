@@ -10,8 +10,8 @@ from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.model import Mount, MountKind, ProjectSpec, VolumeSpec
 from dray.names import RequestId
 from dray.scheduler.api.writes.core.draft import Call
+from dray.scheduler.api.writes.core.rules.volumes import with_volumes
 from dray.scheduler.api.writes.core.volume_moves import move_volume, services_with
-from dray.scheduler.api.writes.core.volumes import with_volumes
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import OF_OTHER_SLOTS

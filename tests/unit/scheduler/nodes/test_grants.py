@@ -5,7 +5,7 @@ from __future__ import annotations
 from dray.model import SlotKey
 from dray.node_messages import GrantClaim, GrantRequest
 from dray.scheduler.nodes.core.grants import GrantBook
-from dray.scheduler.planning.reconcile.situation import SINGLETON_MARGIN_S
+from dray.scheduler.planning.reconcile.inputs.situation import SINGLETON_MARGIN_S
 from tests.builders import node_id, task_id
 
 SLOT = SlotKey("shop", "web", 1)

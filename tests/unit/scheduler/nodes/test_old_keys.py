@@ -9,7 +9,7 @@ import pytest
 from dray.clock import ManualClock
 from dray.log import get_logger
 from dray.model import GossipKey, NodeCondition, StoreRevision
-from dray.scheduler.api.writes.core.nodes import KEYS_MAX, rotate_gossip_key
+from dray.scheduler.api.writes.core.cluster.nodes import KEYS_MAX, rotate_gossip_key
 from dray.scheduler.nodes.old_keys import HELD_S, retire_keys
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import KEYRING

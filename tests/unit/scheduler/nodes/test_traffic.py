@@ -10,7 +10,7 @@ import pytest
 from dray.model import DURATIONS_S, RequestCounts, RouteRequests, ServiceKey, ServiceRevision
 from dray.names import TaskId
 from dray.scheduler.nodes.core.traffic import RATES_OVER_S, Tally, Traffic
-from dray.scheduler.planning.reconcile.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from tests.builders import a_task, node_id, task_id
 
 WEB: Final = ServiceKey("shop", "web")

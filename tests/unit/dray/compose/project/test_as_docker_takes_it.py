@@ -17,7 +17,7 @@ from dray.model import (
     ServiceKey,
     ServiceSpec,
 )
-from dray.scheduler.planning.reconcile.volumes import name_in
+from dray.scheduler.planning.reconcile.data.volumes import name_in
 from tests.compose_cases.files import FOLDER, MemoryFiles, service_of
 
 VPN: Final = """\

@@ -18,7 +18,7 @@ from dray.model import (
     ServiceExtensions,
     ServiceKey,
 )
-from dray.scheduler.api.writes.core.published_ports import with_ports
+from dray.scheduler.api.writes.core.rules.published_ports import with_ports
 from tests.builders import a_key, a_record, a_service, a_snapshot
 
 HOST = PublishMode.HOST

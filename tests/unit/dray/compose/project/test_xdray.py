@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.compose.project.schedule import schedule_problem
+from dray.compose.project.extensions.schedule import schedule_problem
 from dray.compose.schema.xdray_keys import PROJECT_WORDS, SERVICE_WORDS
 from dray.compose.treatment.lookup import ROWS
 from dray.model import (

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from dray.model import NodeCapacity, ResourceReservations
-from dray.scheduler.planning.placement.cluster import (
+from dray.scheduler.planning.placement.columns.cluster import (
     UNLIMITED,
     cluster_view,
     reservation_row,

@@ -22,7 +22,7 @@ from dray.model import (
 from dray.names import RequestId, TaskId
 from dray.scheduler.planning.rebalance import Advance, advanced, is_due, staying
 from dray.scheduler.planning.reconcile import NodeObservation, Observed
-from dray.scheduler.planning.reconcile.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.store.core.records import (
     MovesRecord,

@@ -18,7 +18,7 @@ from dray.scheduler.planning.reconcile import (
     StopTask,
     reconcile,
 )
-from dray.scheduler.planning.reconcile.accepting_nodes import accepts_new
+from dray.scheduler.planning.reconcile.inputs.accepting_nodes import accepts_new
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import (

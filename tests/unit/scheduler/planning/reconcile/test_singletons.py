@@ -9,8 +9,8 @@ import pytest
 
 from dray.model import NodeCondition, ServiceExtensions
 from dray.names import RequestId
+from dray.scheduler.api.writes.core.cluster.nodes import remove_node
 from dray.scheduler.api.writes.core.draft import Call
-from dray.scheduler.api.writes.core.nodes import remove_node
 from dray.scheduler.planning.reconcile import (
     MoveTask,
     NodeObservation,
@@ -20,7 +20,7 @@ from dray.scheduler.planning.reconcile import (
     VerdictPut,
     reconcile,
 )
-from dray.scheduler.planning.reconcile.situation import SINGLETON_MARGIN_S
+from dray.scheduler.planning.reconcile.inputs.situation import SINGLETON_MARGIN_S
 from dray.scheduler.store.core.records import NodeVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import (

@@ -38,7 +38,7 @@ from dray.model import (
 from dray.model.resources import Gpu
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile import ActionReason, NodeObservation, Observed, StopTask
-from dray.scheduler.planning.reconcile.room_at_most import FEW
+from dray.scheduler.planning.reconcile.limits.room_at_most import FEW
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round
 from dray.scheduler.planning.round.transactions import batches_of

@@ -1,0 +1,1 @@
+"""Reads command lines: shared flags, what a name means, completion, habits of other tools."""

@@ -1,0 +1,186 @@
+"""Resolves which project, service or slot a command line means.
+
+`PROJECT/SERVICE.SLOT` names all of it. A part that is left out comes from `-p`, from
+`$COMPOSE_PROJECT_NAME`, or from the Compose file here or above, as with `docker compose`.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from dray.cli.command_line.arguments import add_reading
+from dray.cli.context import Context
+from dray.cli.exit_status import UsageError
+
+__all__ = [
+    "Named",
+    "NoProject",
+    "add_project",
+    "named",
+    "project_if_said",
+    "project_of",
+    "services_here",
+    "services_of",
+]
+
+
+class NoProject(UsageError):
+    """Nothing says which project is meant."""
+
+
+@dataclass(frozen=True, slots=True)
+class Named:
+    """What was named: a project, perhaps one of its services, perhaps one of its slots (else 0)."""
+
+    project: str
+    service: str = ""
+    slot: int = 0
+
+
+def add_project(
+    parser: argparse.ArgumentParser,
+    *,
+    has_short_file: bool = True,
+    default: str = "that of the Compose file here or in a parent folder",
+) -> None:
+    """Add what says which project is meant, with all that its name may depend on.
+
+    Args:
+        parser: The verb's parser.
+        has_short_file: Whether `-f` is short for `--file`, and nothing else.
+        default: What is meant when nothing is said, for the help.
+    """
+    parser.add_argument(
+        "-p", "--project-name", metavar="NAME", help=f"name of the project (default: {default})"
+    )
+    parser.add_argument(
+        *(["-f"] if has_short_file else []),
+        "--file",
+        dest="files",
+        action="append",
+        metavar="FILE",
+        help="Compose file that has the project's name",
+    )
+    add_reading(
+        parser,
+        directory="folder of that file, as given to `up`",
+        profile="accepted without effect: services of all profiles are included",
+        env_file="variables for the project's name, as given to `up`",
+    )
+
+
+def named(
+    text: str, given: argparse.Namespace, context: Context, *, has_slot: bool = True
+) -> Named:
+    """Return what `[PROJECT/]SERVICE[.SLOT]` means, or without `has_slot` `[PROJECT/]SERVICE`.
+
+    Raises:
+        UsageError: It is malformed, or no project can be told.
+    """
+    project, slash, rest = text.rpartition("/")
+    service, dot, number = rest.rpartition(".")
+    if not has_slot or not dot or not number.isdecimal():
+        service, number = rest, "0"
+    if not service or (slash and not project):
+        slot = "[.SLOT]" if has_slot else ""
+        raise UsageError(f"{text!r} does not name a service", hint=f"write [PROJECT/]SERVICE{slot}")
+    if not project:
+        try:
+            project = project_of(given, context)
+        except NoProject as error:
+            raise NoProject(
+                f"it is not clear which project the service {service!r} belongs to: there is no "
+                "Compose file here",
+                hint=f"write PROJECT/{rest}, or add -p PROJECT",
+            ) from error
+    return Named(project, service, int(number))
+
+
+def services_of(
+    texts: Sequence[str], given: argparse.Namespace, context: Context
+) -> tuple[str, list[str]]:
+    """Return the project that `[PROJECT/]SERVICE`s are of, and their names.
+
+    Raises:
+        UsageError: One is malformed, they are of several projects, or no project can be told.
+    """
+    if not texts:
+        return project_of(given, context), []
+    found = [named(text, given, context, has_slot=False) for text in texts]
+    projects = {each.project for each in found}
+    if len(projects) > 1:
+        raise UsageError(
+            f"services of {len(projects)} projects at once",
+            hint="name the services of one project at a time",
+        )
+    return projects.pop(), [each.service for each in found]
+
+
+def project_of(given: argparse.Namespace, context: Context) -> str:
+    """Return the project's name.
+
+    Raises:
+        UsageError: Nothing says which; the hint says how to.
+    """
+    environment = dict(context.settings.environment)
+    told: str = given.project_name or environment.get("COMPOSE_PROJECT_NAME", "")
+    return told or _of_file(given, environment)
+
+
+def project_if_said(given: argparse.Namespace, context: Context) -> str:
+    """Return the project that the command line means; empty: it says nothing of one.
+
+    Raises:
+        UsageError: It says something, and that leads to no project.
+    """
+    is_said = given.project_name or given.files or given.env_files or given.project_directory
+    return project_of(given, context) if is_said else ""
+
+
+def services_here(context: Context) -> list[str]:
+    """Return the services of the Compose file here or above.
+
+    Raises:
+        UsageError: There is none, or it has errors.
+    """
+    given = argparse.Namespace(files=None, project_directory=None, env_files=None)
+    return sorted(_read(given, dict(context.settings.environment))["services"])
+
+
+def _of_file(given: argparse.Namespace, environment: dict[str, str]) -> str:
+    return str(_read(given, environment)["name"])
+
+
+def _read(given: argparse.Namespace, environment: dict[str, str]) -> Mapping[str, Any]:
+    """Return the project of the Compose file that is meant."""
+    from dray.cli.compose.files import load_request  # brings the loader of Compose files: 30 ms
+    from dray.compose.canonical.config import read_project
+    from dray.files import DiskFiles
+
+    files = DiskFiles()
+    whole = argparse.Namespace(
+        files=given.files,
+        project_name=None,
+        project_directory=given.project_directory,
+        profiles=["*"],
+        env_files=given.env_files,
+        allow_ignored=True,
+    )
+    try:
+        request = load_request(whole, environment, str(Path.cwd()), files)
+    except UsageError as error:
+        raise NoProject(
+            "it is not clear which project is meant: there is no Compose file here",
+            hint="name it with -p PROJECT, or write PROJECT/SERVICE",
+        ) from error
+    canonical = read_project(request, files).canonical
+    if canonical is None:
+        raise UsageError(
+            f"{request.files[0]} has errors, so its project name is unknown",
+            hint="see `dray config`, or name the project with -p",
+        )
+    return canonical.config

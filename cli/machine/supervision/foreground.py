@@ -1,0 +1,79 @@
+"""`dray run`: the daemons of this machine under one process in the foreground."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+from collections.abc import Callable
+from typing import Final
+
+from dray.cli.machine.layout import Layout
+from dray.cli.machine.supervision.control import listening, serve
+from dray.cli.machine.supervision.daemons import daemons_of
+from dray.cli.machine.supervision.services import control_socket, has_systemd
+from dray.cli.machine.supervision.supervisor import Supervisor
+from dray.cli.processes import take_lock
+from dray.errors import FailedPrecondition
+
+__all__ = ["run_daemons"]
+
+NOTHING_YET: Final = "this machine is not in a cluster yet: `dray init` or `dray join`"
+
+
+async def run_daemons(layout: Layout, say: Callable[[str], None]) -> None:
+    """Run what this machine has settings for until this is cancelled; then end it in order.
+
+    Raises:
+        FailedPrecondition: Somebody else runs it: systemd, or another `dray run`.
+    """
+    lock = await asyncio.to_thread(_prepare, layout)
+    daemons = daemons_of(layout)
+    supervisor = Supervisor(daemons, layout.logs, say, random.Random())
+
+    async def answer(question: str) -> str:
+        verb, _, name = question.partition(" ")
+        if not any(each.name == name for each in daemons):
+            return ""  # one of a later release
+        match verb:
+            case "has":
+                return name
+            case "start":
+                await supervisor.start(name)
+            case "stop":
+                await supervisor.stop(name)
+            case "restart":
+                await supervisor.restart(name)
+            case "failure":
+                return await supervisor.failure(name)
+        return ""
+
+    if not await asyncio.to_thread(lambda: any(each.settings.exists() for each in daemons)):
+        say(NOTHING_YET)
+    try:
+        async with listening(control_socket(layout)) as server, asyncio.TaskGroup() as group:
+            group.create_task(supervisor.follow(), name="follow")
+            group.create_task(serve(server, answer), name="control")
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    finally:
+        await supervisor.end()
+        os.close(lock)
+
+
+def _prepare(layout: Layout) -> int:
+    """Make sure that nobody else runs the daemons; return the file that says so to others."""
+    if has_systemd(layout):
+        raise FailedPrecondition(
+            "systemd runs the daemons of this machine", hint="systemctl status 'dray-*'"
+        )
+    try:
+        layout.logs.mkdir(parents=True, exist_ok=True, mode=0o700)
+        lock = take_lock(control_socket(layout).with_suffix(".lock"))
+    except PermissionError as error:
+        raise FailedPrecondition(
+            f"{error.filename}: {error.strerror}", hint="run it as root"
+        ) from None
+    if lock is None:
+        raise FailedPrecondition("another `dray run` already runs the daemons of this machine")
+    return lock

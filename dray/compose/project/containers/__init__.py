@@ -1,0 +1,1 @@
+"""Converts the keys of a service that describe its container."""

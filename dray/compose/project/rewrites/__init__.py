@@ -1,0 +1,1 @@
+"""Says in other terms what a cluster does differently from one engine."""

@@ -1,0 +1,141 @@
+"""Makes the steps of `pre_start` jobs that their service waits for.
+
+Docker Compose runs each one once for all replicas, in order, before the service starts, and again
+when something of it has changed. Jobs of a cluster do just that.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from dray.compose.project.containers.health import environment
+from dray.compose.project.reader import Place
+from dray.model import (
+    GLOBAL_KINDS,
+    ContainerSpec,
+    Dependency,
+    DependencyCondition,
+    Healthcheck,
+    HealthcheckKind,
+    ImageOptions,
+    MountKind,
+    NetworkAttachment,
+    ResourceReservations,
+    RestartCondition,
+    RestartPolicy,
+    Security,
+    ServiceExtensions,
+    ServiceMode,
+    ServiceModeKind,
+    ServiceSpec,
+    TaskTemplate,
+)
+from dray.names import pre_start_name
+
+__all__ = ["with_jobs"]
+
+_KEY: Final = "pre_start"
+
+
+def with_jobs(place: Place, service: ServiceSpec) -> tuple[ServiceSpec, ...]:
+    """Return a service behind the jobs that its `pre_start` asks for; alone without any.
+
+    Args:
+        place: The service in the file.
+        service: What was made of it.
+    """
+    steps = place.at(_KEY)
+    if steps.value and service.mode.kind in GLOBAL_KINDS and _has_data(service):
+        steps.mark()
+        hint = f"write it as a service with mode: global-job, which {service.name} depends on"
+        steps.fault("runs once, and each node has other data", hint)
+        return (service,)
+    jobs: list[ServiceSpec] = []
+    for number, step in enumerate(steps.items(), start=1):
+        step.at("per_replica").mark()
+        before = [replace(each, restart=False) for each in service.depends_on]
+        before += [_completed(job) for job in jobs]
+        jobs.append(_job(step, service, number, before))
+    if not jobs:
+        return (service,)
+    waits_for = (*service.depends_on, *map(_completed, jobs))
+    return (*jobs, replace(service, depends_on=_sorted(waits_for)))
+
+
+def _has_data(service: ServiceSpec) -> bool:
+    """Return whether a service writes to its node."""
+    kinds = (MountKind.BIND, MountKind.VOLUME)
+    return any(m.kind in kinds and not m.read_only for m in service.task.container.mounts)
+
+
+def _completed(job: ServiceSpec) -> Dependency:
+    return Dependency(job.name, DependencyCondition.COMPLETED)
+
+
+def _sorted(dependencies: tuple[Dependency, ...]) -> tuple[Dependency, ...]:
+    return tuple(sorted(dependencies, key=lambda each: each.service))
+
+
+def _job(step: Place, service: ServiceSpec, number: int, before: list[Dependency]) -> ServiceSpec:
+    """Return the job of one step.
+
+    It is found under no name of the service, and reserves nothing: while a new version waits for
+    it, the old one still has its GPUs.
+    """
+    task, extensions = service.task, service.dray
+    return ServiceSpec(
+        name=pre_start_name(service.name, number),
+        task=TaskTemplate(
+            _container(step, task.container),
+            ResourceReservations(),
+            RestartPolicy(RestartCondition.ON_FAILURE),
+            networks=tuple(NetworkAttachment(each.network) for each in task.networks),
+            network_mode=task.network_mode,
+            network_mode_target=task.network_mode_target,
+            links=task.links,
+        ),
+        mode=ServiceMode(ServiceModeKind.REPLICATED_JOB, 1),
+        placement=replace(service.placement, replicas_per_node_max=0),
+        depends_on=_sorted(tuple(before)),
+        dray=ServiceExtensions(
+            priority=extensions.priority,
+            affinities=extensions.affinities,
+            tolerations=extensions.tolerations,
+            volume_loss=extensions.volume_loss,
+        ),
+    )
+
+
+def _container(step: Place, base: ContainerSpec) -> ContainerSpec:
+    """Return a container that has the service's files, variables and names, as in Docker Compose.
+
+    User and folder are the service's only in its own image. Its capabilities, limits and read-only
+    root are not: the usual step gives a folder to the service's user, which takes more than it has.
+    """
+    reference = step.at("image").text()
+    is_same = reference in ("", base.image.reference)
+    variables = {
+        each.name: each for each in (*base.environment, *environment(step.at("environment")))
+    }
+    return ContainerSpec(
+        base.image if is_same else ImageOptions(reference, base.image.platform),
+        command=step.at("command").maybe_texts(),
+        environment=tuple(variables[name] for name in sorted(variables)),
+        user=step.at("user").text() or (base.user if is_same else ""),
+        working_dir=step.at("working_dir").text() or (base.working_dir if is_same else ""),
+        mounts=base.mounts,
+        configs=base.configs,
+        secrets=base.secrets,
+        healthcheck=Healthcheck(HealthcheckKind.DISABLED),
+        logging=base.logging,
+        dns=base.dns,
+        dns_search=base.dns_search,
+        dns_opt=base.dns_opt,
+        extra_hosts=base.extra_hosts,
+        security=Security(
+            privileged=step.at("privileged").flag(),
+            security_opt=base.security.security_opt,
+            userns_mode=base.security.userns_mode,
+        ),
+    )

@@ -1,0 +1,145 @@
+"""Keeps what the last runs of jobs wrote, after their containers are gone.
+
+One file per container, in the node's data folder: `PROJECT~SERVICE~SLOT~ATTEMPT~TASK`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections import Counter, deque
+from collections.abc import AsyncGenerator, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from dray.convert.node_messages import from_bytes, to_bytes
+from dray.errors import DrayError
+from dray.model import SlotKey
+from dray.names import TaskId, is_id, job_of_run
+from dray.node.agent.disk.atomic_files import make_folder, read_file, write_file
+from dray.node.runtime.interface import LogChunk, LogQuery, LogStream, Runtime
+from dray.views import LogLine, LogLines
+from dray.views import LogStream as LineStream
+
+__all__ = ["KEPT_BYTES_MAX", "KEPT_OF_JOB_MAX", "KeptOutput", "Outputs"]
+
+KEPT_BYTES_MAX: Final = 1_048_576  # of one container; the beginning is dropped
+KEPT_OF_JOB_MAX: Final = 20  # containers of one job
+ALL_BYTES_MAX: Final = 256 * 1024 * 1024  # of all jobs
+ALL_MAX: Final = 5_000  # containers of all jobs, also of projects that are gone
+LINES_MAX: Final = 20_000  # of one container
+LINE_BYTES: Final = 40  # of a line without its text
+READ_WITHIN_S: Final = 10.0
+_STREAMS: Final = {LogStream.STDOUT: LineStream.STDOUT, LogStream.STDERR: LineStream.STDERR}
+_BACK: Final = {line: chunk for chunk, line in _STREAMS.items()}
+
+
+@dataclass(frozen=True, slots=True)
+class KeptOutput:
+    """What one container of a job wrote; its file was written when the container was removed."""
+
+    path: Path
+    slot: SlotKey
+    attempt: int
+    task_id: TaskId
+    written_unix_s: float
+    size_bytes: int
+
+
+class Outputs:
+    """The outputs that the node keeps."""
+
+    def __init__(self, folder: Path, runtime: Runtime) -> None:
+        """Set the folder; it is made with the first file."""
+        self._folder = folder
+        self._runtime = runtime
+
+    async def keep(self, slot: SlotKey, task_id: TaskId, attempt: int, container_id: str) -> None:
+        """Copy the end of a container's output. What cannot be read or written is not kept.
+
+        The container goes in any case. While the engine is away it stays, and this is called again.
+        """
+        lines: deque[LogLine] = deque()
+        size_bytes = 0
+        with contextlib.suppress(TimeoutError, DrayError):  # what came is kept
+            async with (
+                asyncio.timeout(READ_WITHIN_S),
+                self._runtime.logs(container_id, LogQuery(tail_lines=LINES_MAX)) as chunks,
+            ):
+                async for each in chunks:
+                    stream = _STREAMS[each.stream]
+                    line = LogLine(task_id, None, 0, each.unix_ns, stream, each.data, each.partial)
+                    lines.append(line)
+                    size_bytes += len(each.data) + LINE_BYTES
+                    while size_bytes > KEPT_BYTES_MAX:
+                        size_bytes -= len(lines.popleft().line) + LINE_BYTES
+        if lines:
+            parts = (slot.project, slot.service, str(slot.slot), str(attempt), task_id)
+            await asyncio.to_thread(self._write, "~".join(parts), tuple(lines))
+
+    async def found(self) -> list[KeptOutput]:
+        """Return all that is kept."""
+        return await asyncio.to_thread(self._found)
+
+    async def logs(self, kept: KeptOutput, query: LogQuery) -> AsyncGenerator[LogChunk, None]:
+        """Read a kept output as `Runtime.logs` reads a container's."""
+        for line in await asyncio.to_thread(self._read, kept, query):
+            assert line.stream is not None
+            yield LogChunk(_BACK[line.stream], line.unix_ns, line.line, line.is_partial)
+
+    def _read(self, kept: KeptOutput, query: LogQuery) -> list[LogLine]:
+        lines: Iterable[LogLine] = ()
+        with contextlib.suppress(DrayError):  # a broken file has no lines
+            lines = from_bytes(read_file(kept.path) or b"", LogLines).lines
+        if query.tail_lines is not None:
+            lines = deque(lines, query.tail_lines)
+        since, until = query.since_unix_ns, query.until_unix_ns
+        return [
+            line
+            for line in lines
+            if (since is None or line.unix_ns > since) and (until is None or line.unix_ns <= until)
+        ]
+
+    def _write(self, name: str, lines: tuple[LogLine, ...]) -> None:
+        with contextlib.suppress(DrayError):  # a full disk: the task's end matters more
+            make_folder(self._folder)
+            write_file(self._folder / name, to_bytes(LogLines(lines)))
+        self._drop_oldest()
+
+    def _drop_oldest(self) -> None:
+        """Remove what is beyond the limits."""
+        counts: Counter[tuple[str, str]] = Counter()
+        size_bytes = 0
+        found = sorted(self._found(), key=lambda each: each.written_unix_s, reverse=True)
+        for number, kept in enumerate(found, start=1):
+            job = (kept.slot.project, job_of_run(kept.slot.service) or kept.slot.service)
+            counts[job] += 1
+            size_bytes += kept.size_bytes
+            is_room = size_bytes <= ALL_BYTES_MAX and number <= ALL_MAX
+            if counts[job] > KEPT_OF_JOB_MAX or not is_room:
+                with contextlib.suppress(OSError):
+                    kept.path.unlink()
+
+    def _found(self) -> list[KeptOutput]:
+        found = []
+        with contextlib.suppress(OSError):  # the folder is not there yet
+            for entry in os.scandir(self._folder):
+                parts = entry.name.split("~")
+                if len(parts) != 5 or not is_id(parts[4]):  # half written
+                    continue
+                project, service, slot, attempt, task_id = parts
+                with contextlib.suppress(FileNotFoundError):  # dropped meanwhile
+                    stat = entry.stat()
+                    found.append(
+                        KeptOutput(
+                            Path(entry),
+                            SlotKey(project, service, int(slot)),
+                            int(attempt),
+                            TaskId(task_id),
+                            stat.st_mtime,
+                            stat.st_size,
+                        )
+                    )
+        return found

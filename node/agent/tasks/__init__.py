@@ -1,0 +1,1 @@
+"""Runs one task: its steps, and what they need of the machine."""

@@ -1,0 +1,246 @@
+"""Writes the config and secret files of tasks, and fetches registry credentials.
+
+Configs are in the data folder, secrets in the run folder, which is in memory; both in one folder
+per task that only root may enter. Content is fetched from the leader when a task needs it and has
+no file of it, and is checked against its digest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import binascii
+import contextlib
+import hashlib
+import json
+import os
+import shutil
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol, TypeAlias
+
+from dray.convert import CONTENT_BYTES_MAX
+from dray.errors import DrayError, PeerMisbehaved, Unavailable
+from dray.model import ContentKind, ContentRef, ProjectParts
+from dray.names import TaskId
+from dray.node.agent.core.container_request import FileRequest, registry_of
+from dray.node.agent.disk.atomic_files import make_folder
+from dray.node.runtime.interface import Refusal, Refused, RegistryCredentials
+from dray.templates.swarm import Mistake, functions_of
+
+__all__ = ["Content", "ContentFiles", "ContentSource", "Fill", "credentials_in"]
+
+Fill: TypeAlias = Callable[[bytes, Mapping[str, bytes], Mapping[str, bytes]], bytes | Mistake]
+"""Fills in a template for one task, from the secrets and the configs that it names, by key."""
+
+
+@dataclass(frozen=True, slots=True)
+class Content:
+    """The content of a config, a secret or a login; `repr` does not show it.
+
+    Attributes:
+        content: The bytes.
+        salt: Salt of its digest; empty for configs.
+    """
+
+    content: bytes
+    salt: bytes = b""
+
+    def __repr__(self) -> str:
+        """Return its size without the bytes."""
+        return f"Content(<{len(self.content)} bytes>)"
+
+
+class ContentSource(Protocol):
+    """Fetches content from the leader."""
+
+    async def fetch(self, project: str, ref: ContentRef) -> Content:
+        """Return the content that a reference names.
+
+        Raises:
+            Unavailable: There is no leader at the moment.
+            DrayError: The leader refused.
+        """
+        ...
+
+
+class ContentFiles:
+    """The files of the node's tasks."""
+
+    def __init__(self, source: ContentSource, data_folder: Path, run_folder: Path) -> None:
+        """Set the folders; nothing is written yet.
+
+        Args:
+            source: Fetches content.
+            data_folder: For configs; on the disk.
+            run_folder: For secrets; in memory.
+        """
+        self._source = source
+        self._folders = {
+            ContentKind.CONFIG: data_folder / "configs",
+            ContentKind.SECRET: run_folder / "secrets",
+        }
+
+    async def files(
+        self, task_id: TaskId, project: str, requests: Sequence[FileRequest], fill: Fill
+    ) -> tuple[tuple[str, str], ...] | Refused:
+        """Write the files of a task; return (path on the node, path in the container) of each.
+
+        Args:
+            task_id: The task.
+            project: Its project.
+            requests: All configs and secrets that it mounts.
+            fill: Fills in those that are templates.
+
+        Raises:
+            Unavailable: There is no leader to fetch from.
+        """
+        made = []
+        for number, request in enumerate(requests):
+            paths = {kind: self._folders[kind] / task_id / f"{number}" for kind in self._folders}
+            path = await asyncio.to_thread(_found, paths.values(), request)
+            if path is None:
+                content = await self._content(project, request, requests, fill)
+                if isinstance(content, Refused):
+                    return content
+                kind, data = content
+                path = paths[kind]
+                refused = await asyncio.to_thread(_write, path, data, request)
+                if refused is not None:
+                    return refused
+            made.append((str(path), request.mount.target))
+        return tuple(made)
+
+    async def _content(
+        self, project: str, request: FileRequest, requests: Sequence[FileRequest], fill: Fill
+    ) -> tuple[ContentKind, bytes] | Refused:
+        """Return what a file contains, and as what it is kept: with a secret in it, as a secret."""
+        ref = request.content
+        content = await self._fetch(project, ref)
+        if isinstance(content, Refused):
+            return content
+        if not ref.template_driver:
+            return ref.kind, content
+        functions = await asyncio.to_thread(functions_of, content)
+        named: dict[ContentKind, dict[str, bytes]] = {kind: {} for kind in self._folders}
+        for each in requests:
+            if each.content.kind.name.lower() in functions:
+                found = await self._fetch(project, each.content)
+                if isinstance(found, Refused):
+                    return found
+                named[each.content.kind][each.content.key] = found
+        filled = await asyncio.to_thread(
+            fill, content, named[ContentKind.SECRET], named[ContentKind.CONFIG]
+        )
+        kind = ContentKind.SECRET if "secret" in functions else ref.kind
+        if isinstance(filled, Mistake):
+            text = f"the {ref.kind.name.lower()} {ref.key} is a template that cannot be filled in"
+            # The cause may say what is in a secret.
+            text += " for this task" if kind is ContentKind.SECRET else f": {filled}"
+            return Refused(Refusal.INVALID, text)
+        return kind, filled
+
+    async def _fetch(self, project: str, ref: ContentRef) -> bytes | Refused:
+        what = f"{ref.kind.name.lower()} {ref.key}"
+        try:
+            found = await self._source.fetch(project, ref)
+        except DrayError as error:
+            if error.retryable:
+                raise Unavailable(
+                    f"the {what} cannot be fetched at the moment: {error.message}"
+                ) from error
+            return Refused(Refusal.MOUNT_MISSING, f"the {what} was refused: {error}")
+        is_too_long = len(found.content) > CONTENT_BYTES_MAX
+        if is_too_long or hashlib.sha256(found.salt + found.content).digest() != ref.digest:
+            raise PeerMisbehaved(f"the content of {what} does not match its digest", retryable=True)
+        return found.content
+
+    async def credentials(
+        self, image: str, parts: ProjectParts
+    ) -> RegistryCredentials | Refused | None:
+        """Return the credentials for an image's registry; None: there are none.
+
+        Raises:
+            Unavailable: There is no leader to fetch from.
+        """
+        registry = registry_of(image)
+        for ref in parts.contents:
+            if ref.kind is ContentKind.REGISTRY_AUTH and ref.key == registry:
+                found = await self._fetch(parts.project, ref)
+                return found if isinstance(found, Refused) else credentials_in(found, registry)
+        return None
+
+    async def remove(self, task_id: TaskId) -> None:
+        """Remove the files of a task."""
+        for folder in self._folders.values():
+            await asyncio.to_thread(shutil.rmtree, folder / task_id, ignore_errors=True)
+
+    async def keep_only(self, task_ids: frozenset[TaskId]) -> None:
+        """Remove the files of all other tasks."""
+        await asyncio.to_thread(self._keep_only, task_ids)
+
+    def _keep_only(self, task_ids: frozenset[TaskId]) -> None:
+        for folder in self._folders.values():
+            with contextlib.suppress(FileNotFoundError):
+                for name in os.listdir(folder):
+                    if name not in task_ids:
+                        shutil.rmtree(folder / name, ignore_errors=True)
+
+
+def _digest_file(path: Path) -> Path:
+    return path.with_name(f"{path.name}.digest")
+
+
+def _found(paths: Iterable[Path], request: FileRequest) -> Path | None:
+    """Return where the file exists with this content, or None."""
+    for path in paths:
+        with contextlib.suppress(OSError):
+            if path.exists() and _digest_file(path).read_bytes() == request.content.digest:
+                return path
+    return None
+
+
+def _write(path: Path, content: bytes, request: FileRequest) -> Refused | None:
+    """Write a file with its owner and mode, then its digest beside it, which marks it complete."""
+    mount = request.mount
+    try:
+        owner = (int(mount.uid or "0"), int(mount.gid or "0"))
+    except ValueError:
+        what = f"{request.content.kind.name.lower()} {mount.source}"
+        return Refused(
+            Refusal.INVALID,
+            f"the {what} has the owner {mount.uid}:{mount.gid}: uid and gid must be numbers",
+        )
+    try:
+        make_folder(path.parent)
+        _digest_file(path).unlink(missing_ok=True)
+        path.unlink(missing_ok=True)
+        descriptor = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(content)
+            os.fchown(descriptor, *owner)
+            os.fchmod(descriptor, mount.mode)
+        _digest_file(path).write_bytes(request.content.digest)
+    except OSError as error:
+        raise Unavailable(f"cannot write {path}: {error.strerror}") from error
+    return None
+
+
+def credentials_in(content: bytes, registry: str) -> RegistryCredentials | Refused:
+    """Return the credentials in an entry of Docker's `auths`: a password, or tokens."""
+    try:
+        entry = json.loads(content)
+        tokens = [str(entry.get(key) or "") for key in ("identitytoken", "registrytoken")]
+        if entry.get("auth"):
+            text = base64.b64decode(entry["auth"], validate=True).decode()
+            username, _, password = text.partition(":")
+            return RegistryCredentials(username, password, *tokens)
+        if any(tokens):
+            return RegistryCredentials("", "", *tokens)
+        return RegistryCredentials(str(entry["username"]), str(entry["password"]))
+    except (ValueError, KeyError, AttributeError, binascii.Error):
+        return Refused(
+            Refusal.IMAGE_DENIED,
+            f"the credentials for {registry} are not a valid entry of Docker's `auths`",
+        )

@@ -1,0 +1,211 @@
+"""Runs one task: carries out the state machine's command, feeds it the result, and repeats."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final, Protocol
+
+from dray.clock import Clock
+from dray.errors import DrayError, InternalError
+from dray.model import AttemptState
+from dray.names import TaskId
+from dray.node.agent.core.container_request import Work
+from dray.node.agent.core.task import (
+    Command,
+    CommandKind,
+    DeadlinePassed,
+    Event,
+    StepFailed,
+    StepRefused,
+    TaskState,
+    WaitOver,
+    command,
+)
+from dray.node.agent.tasks.task_steps import Steps
+from dray.node.agent.tasks.task_table import TaskTable
+from dray.node.runtime.interface import PullProgress, Refusal, Refused
+
+__all__ = ["TaskContext", "TaskRunner"]
+
+_INTERRUPTIBLE: Final = frozenset({CommandKind.WAIT, CommandKind.PULL, CommandKind.WATCH})
+"""Commands that are cancelled when the task is to stop.
+
+Creating and starting a container are not: a cancelled call leaves open whether it took effect.
+"""
+
+
+class TaskContext(Protocol):
+    """What a task's runner needs to know of the node."""
+
+    def work(self, state: TaskState) -> Work:
+        """Return what the task's newest attempt runs."""
+        ...
+
+    def is_listed(self, task_id: TaskId) -> bool:
+        """Return whether the task is assigned to the node."""
+        ...
+
+    async def may_start(self, task_id: TaskId) -> None:
+        """Wait until an attempt of the task may start: leader known, dependencies met."""
+        ...
+
+    def attempt_ended(self, state: TaskState, event: Event) -> None:
+        """Learn that an attempt has ended by this event, and that another one follows."""
+        ...
+
+    def progress(self, reference: str, progress: PullProgress | None) -> None:
+        """Record the progress of an image's pull; None: it is over."""
+        ...
+
+
+class TaskRunner:
+    """Runs one task until the node forgets it."""
+
+    def __init__(
+        self,
+        task_id: TaskId,
+        tasks: TaskTable,
+        steps: Steps,
+        context: TaskContext,
+        clock: Clock,
+    ) -> None:
+        """Make a runner of a task that is in the table."""
+        self.task_id = task_id
+        self._tasks = tasks
+        self._steps = steps
+        self._context = context
+        self._clock = clock
+        self._scope: asyncio.Timeout | None = None
+        self._actions: dict[CommandKind, Callable[[TaskState], object]] = {}
+
+    def wake(self) -> None:
+        """Have the runner read the task's state again: somebody else changed it."""
+        if self._scope is not None:
+            self._scope.reschedule(asyncio.get_running_loop().time())
+
+    async def run(self) -> None:
+        """Carry out commands until the task is forgotten."""
+        while (state := self._tasks.states.get(self.task_id)) is not None:
+            now = command(state)
+            if now.kind is CommandKind.REST:
+                if await self._rest(state):
+                    return
+                continue
+            event = await self._carry_out(now, state)
+            if event is not None and self.task_id in self._tasks.states:
+                after = self._tasks.apply(self.task_id, event)
+                if after.next_attempt_unix_s and not state.is_ended:
+                    self._context.attempt_ended(after, event)
+
+    async def _carry_out(self, now: Command, state: TaskState) -> Event | None:
+        """Carry out a command and return the resulting event; None: `wake` interrupted it."""
+        try:
+            if now.kind in _INTERRUPTIBLE:
+                return await self._interruptible(now, state)
+            return await self._timed(now, state)
+        except InternalError:
+            raise
+        except DrayError as error:
+            if error.retryable:
+                return StepFailed(str(error))
+            return StepRefused(Refused(Refusal.OTHER, str(error)))
+
+    async def _interruptible(self, now: Command, state: TaskState) -> Event | None:
+        try:
+            async with asyncio.timeout(None) as self._scope:
+                await self._pause(now)
+                return await self._do(now.kind, state)
+        except TimeoutError:
+            return None
+        finally:
+            self._scope = None
+
+    async def _timed(self, now: Command, state: TaskState) -> Event | None:
+        if not await self._paused(now):
+            return None
+        if now.kind is CommandKind.STOP:
+            return await self._steps.stop(self._context.work(state), state)
+        assert now.deadline_at_s is not None, state
+        left_s = now.deadline_at_s - self._clock.monotonic_s()
+        try:
+            async with asyncio.timeout(max(left_s, 0.0)):
+                return await self._do(now.kind, state)
+        except TimeoutError:
+            return DeadlinePassed()
+
+    async def _paused(self, now: Command) -> bool:
+        """Wait until the command is due; return False if `wake` interrupted the wait."""
+        try:
+            async with asyncio.timeout(None) as self._scope:
+                await self._pause(now)
+                return True
+        except TimeoutError:
+            return False
+        finally:
+            self._scope = None
+
+    async def _pause(self, now: Command) -> None:
+        """Wait until the command is due."""
+        left_s = now.until_at_s - self._clock.monotonic_s()
+        if left_s > 0:
+            await self._clock.sleep(left_s)
+
+    async def _do(self, kind: CommandKind, state: TaskState) -> Event | None:
+        work = self._context.work(state)
+        match kind:
+            case CommandKind.WAIT:
+                if state.state is AttemptState.PENDING:
+                    await self._context.may_start(self.task_id)
+                return WaitOver()
+            case CommandKind.PULL:
+                return await self._pull(work)
+            case CommandKind.CREATE:
+                await self._tasks.flushed()  # the attempt's number, before its container exists
+                # Usually it is gone: `Agent.attempt_ended` removes it, while nobody waits.
+                await self._steps.remove_outdated(replace(work, attempt=work.attempt - 1))
+                return await self._steps.create(work)
+            case CommandKind.START:
+                return await self._steps.start(work, state)
+            case CommandKind.WATCH:
+                return await self._steps.watch(work, state)
+            case CommandKind.STOP | CommandKind.REST:
+                raise AssertionError(kind)
+
+    async def _pull(self, work: Work) -> Event:
+        reference = work.entry.template.container.image.reference
+
+        def note(progress: PullProgress) -> None:
+            self._context.progress(reference, progress)
+
+        try:
+            return await self._steps.pull(work, note)
+        finally:
+            self._context.progress(reference, None)
+
+    async def _rest(self, state: TaskState) -> bool:
+        """Wait for a change of an ended task; remove it if no longer listed, and return whether."""
+        if self._context.is_listed(self.task_id) or self.task_id in self._tasks.orphans:
+            try:
+                async with asyncio.timeout(None) as self._scope:
+                    with contextlib.suppress(DrayError):  # `forget` looks again
+                        await self._steps.drop_ahead(self._context.work(state))
+                    await asyncio.get_running_loop().create_future()
+            except TimeoutError:
+                return False
+            finally:
+                self._scope = None
+        try:
+            await self._tasks.flushed()
+            await self._steps.forget(self._context.work(state), state)
+        except DrayError as error:
+            if not error.retryable:
+                raise
+            await self._clock.sleep(1.0)
+            return False
+        if self._context.is_listed(self.task_id):
+            return False  # an assignment listed it again meanwhile
+        self._tasks.remove(self.task_id)
+        return True

@@ -1,0 +1,493 @@
+"""Carries out the commands of a task's state machine: pull, create, start, watch, stop, clean up.
+
+Each step is idempotent and looks before it acts: it is repeated after the engine was unreachable,
+and by the next daemon when this one is killed in the middle.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final, Protocol
+
+from dray.clock import Clock
+from dray.errors import DrayError
+from dray.images import is_sent
+from dray.model import Mount, PullPolicy, RestartCondition, ServiceKey
+from dray.names import TaskId
+from dray.node.agent.core.adoption import ended_event
+from dray.node.agent.core.container_request import (
+    Work,
+    container_name,
+    container_request,
+    file_requests,
+    own_network,
+    services_shared_with,
+)
+from dray.node.agent.core.placeholders import placeholders, with_placeholders
+from dray.node.agent.core.task import (
+    ContainerCreated,
+    ContainerEnded,
+    ContainerGone,
+    ContainerStarted,
+    ContainerStopped,
+    Event,
+    HookFailed,
+    ImageReady,
+    Now,
+    StepRefused,
+    TaskRules,
+    TaskState,
+    pause_after,
+    returns_at_once,
+)
+from dray.node.agent.tasks.contents import ContentFiles
+from dray.node.agent.tasks.docker_sockets import NOT_SERVED, DockerSockets
+from dray.node.agent.tasks.hooks import run_hook, stop_gracefully
+from dray.node.agent.tasks.platforms import Platforms
+from dray.node.core.volumes import VolumePlan, volume_plan
+from dray.node.interfaces import Attached, AttachRefused, NodeNetwork
+from dray.node.runtime.core.last_output import OUTPUT_BYTES_MAX, last_output
+from dray.node.runtime.core.signals import KILLED_EXIT_CODE
+from dray.node.runtime.interface import (
+    Container,
+    ContainerState,
+    Created,
+    LogQuery,
+    Pulled,
+    PullProgress,
+    Refusal,
+    Refused,
+    Runtime,
+    Started,
+)
+from dray.templates.swarm import fill_content
+
+__all__ = ["LAST_LINES", "LocalServices", "Steps"]
+
+_LOCAL_IS_ENOUGH: Final = (PullPolicy.MISSING, PullPolicy.NEVER)
+DRAIN_POLL_S: Final = 0.25  # between two counts of a draining container's connections
+LAST_LINES: Final = 5
+LAST_OUTPUT_TIMEOUT_S: Final = 2.0  # of a container that is not restarted
+LAST_OUTPUT_SOON_S: Final = 0.5  # of one that is; reading usually takes about 10 ms
+NOT_GRANTED: Final = "waits for the leader, which is out of reach: a singleton needs its permission"
+PLATFORM_FAILURE_S: Final = 5.0  # a program for another processor fails at once, if it does
+
+
+@dataclass(frozen=True, slots=True)
+class _Ahead:
+    """A container that is made before its attempt begins.
+
+    Attributes:
+        work: The attempt.
+        image_digest: Of its image, which is on the node.
+        making: Ends with `ContainerCreated`, unless it failed.
+    """
+
+    work: Work
+    image_digest: str
+    making: asyncio.Task[Event | None]
+
+
+def _needs_nothing(work: Work, state: TaskState) -> bool:
+    """Return whether the next container waits neither for a registry nor for another container."""
+    is_local = work.entry.template.container.image.pull_policy in _LOCAL_IS_ENOUGH
+    return is_local and bool(state.image_digest) and not services_shared_with(work)
+
+
+class LocalServices(Protocol):
+    """The services of this node: their containers, and their published endpoints."""
+
+    def container_of(self, service: ServiceKey) -> str | None:
+        """Return the container id of a running task of a service; None: there is none here."""
+        ...
+
+    async def may_run(self, work: Work) -> bool:
+        """Return whether a container may start now: not a singleton's without a grant."""
+        ...
+
+    def has_lapsed(self, task_id: TaskId) -> bool:
+        """Return whether a singleton was ended because its grant ran out."""
+        ...
+
+    async def withdrawn(self, service: ServiceKey) -> bool:
+        """Wait until clients have stopped using withdrawn endpoints; return whether others are."""
+        ...
+
+    def process_ended(self, container_id: str, *, may_return: bool) -> None:
+        """Publish a container's end at once; the engine reports it later."""
+        ...
+
+    def begin(self, step: Coroutine[None, None, Event | None]) -> asyncio.Task[Event | None]:
+        """Carry out a step beside the tasks."""
+        ...
+
+
+class Steps:
+    """The steps of all tasks of a node."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        network: NodeNetwork,
+        contents: ContentFiles,
+        services: LocalServices,
+        clock: Clock,
+        volume_made: Callable[[], None],
+        read_out: Callable[[str], Awaitable[None]],
+        platforms: Platforms,
+        docker_sockets: DockerSockets | None = None,
+        keep_output: Callable[[Work, str], Awaitable[None]] | None = None,
+    ) -> None:
+        """Make the steps.
+
+        Args:
+            runtime: Runs the containers.
+            network: Gives them addresses.
+            contents: Writes their configs and secrets.
+            services: The node's other services.
+            clock: Measures time.
+            volume_made: Called when a volume was made.
+            read_out: Waits until nobody reads the logs of a container any more.
+            platforms: Checks images against the node's processor.
+            docker_sockets: What containers get that mount Docker's socket; None: the engine's own.
+            keep_output: Called with each container of a task that is forgotten, before it goes.
+        """
+        self._keep_output = keep_output
+        self._volume_made = volume_made
+        self._read_out = read_out
+        self._platforms = platforms
+        self._docker_sockets = docker_sockets
+        self._runtime = runtime
+        self._network = network
+        self._contents = contents
+        self._services = services
+        self._clock = clock
+        self._ahead: dict[TaskId, _Ahead] = {}
+
+    async def pull(self, work: Work, progress: Callable[[PullProgress], None]) -> Event:
+        """Bring the image to the node."""
+        if (ahead := self._ahead.get(work.task.task_id)) and ahead.work.attempt == work.attempt:
+            return ImageReady(ahead.image_digest)
+        image = work.entry.template.container.image
+        if not image.reference:  # an adopted container whose service no assignment has described
+            return StepRefused(
+                Refused(
+                    Refusal.OTHER,
+                    "the configuration of its service has not arrived yet",
+                    retryable=True,
+                )
+            )
+        done: Pulled | Refused | None = None
+        if (
+            image.pull_policy in _LOCAL_IS_ENOUGH
+        ):  # credentials come from a leader, which may be away
+            local = replace(image, pull_policy=PullPolicy.NEVER)
+            done = await self._runtime.pull(local, progress=progress)
+        if not isinstance(done, Pulled) and image.pull_policy is not PullPolicy.NEVER:
+            credentials = await self._contents.credentials(image.reference, work.parts)
+            if isinstance(credentials, Refused):
+                return StepRefused(credentials)
+            done = await self._runtime.pull(image, credentials=credentials, progress=progress)
+        assert done is not None, image
+        if isinstance(done, Pulled):
+            refused = await self._platforms.refusal(image, done)
+            return ImageReady(done.image_digest) if refused is None else StepRefused(refused)
+        if done.refusal is Refusal.IMAGE_NOT_FOUND and is_sent(image.reference):
+            text = (
+                f"{image.reference} was built by `dray up`, and is not on this node: run `dray "
+                "up` again"
+            )
+            return StepRefused(replace(done, message=text))
+        if image.reference in done.message:
+            return StepRefused(done)
+        return StepRefused(replace(done, message=f"image {image.reference}: {done.message}"))
+
+    # ---- create ----------------------------------------------------------------------------------
+
+    async def create(self, work: Work) -> Event:
+        """Make volumes, files, addresses and the container, or find the container."""
+        made = await self._taken_ahead(work)
+        if isinstance(made, ContainerCreated):
+            return made
+        former = replace(work, attempt=work.attempt - 1)
+        before = await self.find(former) if former.attempt else None
+        return await self._create(work, before.container_id if before is not None else "")
+
+    def _create_ahead(self, work: Work, former: TaskState) -> None:
+        """Begin to create the next container while the engine still tidies up after the last."""
+        making = self._services.begin(self._created_ahead(work, former.container_id))
+        self._ahead[work.task.task_id] = _Ahead(work, former.image_digest, making)
+
+    async def _created_ahead(self, work: Work, former: str) -> Event | None:
+        with contextlib.suppress(DrayError):  # `create` tries again in its turn
+            return await self._create(work, former)
+        return None
+
+    async def _taken_ahead(self, work: Work) -> Event | None:
+        """Return what was made ahead for an attempt, if anything was."""
+        ahead = self._ahead.get(work.task.task_id)
+        if ahead is None:
+            return None
+        making = ahead.making
+        await asyncio.wait({making})  # it is not cancelled with this: it might take effect anyway
+        self._ahead.pop(work.task.task_id, None)
+        if making.cancelled() or making.exception() is not None:
+            return None  # the node's tasks have begun again since
+        return making.result() if ahead.work.attempt == work.attempt else None
+
+    async def drop_ahead(self, work: Work) -> None:
+        """Remove what was made for an attempt that never comes."""
+        made = await self._taken_ahead(replace(work, attempt=work.attempt + 1))
+        if isinstance(made, ContainerCreated):
+            await self._runtime.remove(made.container_id)
+
+    async def _create(self, work: Work, former: str) -> Event:
+        """Create a container.
+
+        Args:
+            work: Its attempt.
+            former: The container of the attempt before; empty: there is none. It is not asked for
+                here: while the engine tidies up after a container, it does not answer about it.
+        """
+        values = placeholders(work, await self._platforms.of_node())
+        filled = with_placeholders(work, values)
+        if isinstance(filled, Refused):
+            return StepRefused(filled)
+        work = filled
+        volumes = await self._volumes(work, is_again=bool(former))
+        if isinstance(volumes, Refused):
+            return StepRefused(volumes)
+        requests = file_requests(work)
+        if isinstance(requests, Refused):
+            return StepRefused(requests)
+        files = await self._contents.files(
+            work.task.task_id,
+            work.task.slot.project,
+            requests,
+            partial(fill_content, values, work.entry.template.container),
+        )
+        if isinstance(files, Refused):
+            return StepRefused(files)
+        shared = {}
+        for service in services_shared_with(work):
+            container_id = self._services.container_of(service)
+            if container_id is None:
+                text = f"no container of {service.service} runs on this node"
+                return StepRefused(Refused(Refusal.NETWORK_MISSING, text, retryable=True))
+            shared[service] = container_id
+        attached = await self._attach(work, shared)
+        if isinstance(attached, AttachRefused):
+            refused = Refused(Refusal.ADDRESS_TAKEN, attached.message, attached.retryable)
+            return StepRefused(refused)
+        mounts = await self._with_docker(work, volumes.mounts)
+        request = container_request(
+            work,
+            attached.network,
+            mounts=volumes.mounts if mounts is None else mounts,
+            files=files,
+            shared=shared,
+            former=former,
+        )
+        made = await self._runtime.create(request)
+        if isinstance(made, Refused) and made.refusal is Refusal.NAME_TAKEN:
+            found = await self.find(work)
+            made = Created(found.container_id) if found is not None else made
+        if isinstance(made, Refused):
+            return StepRefused(made)
+        remark = NOT_SERVED if mounts is None else ""
+        if made.dropped:
+            remark = f"this machine does not support {', '.join(made.dropped)}"
+        return ContainerCreated(made.container_id, attached.address, attached.address6, remark)
+
+    async def _with_docker(self, work: Work, mounts: tuple[Mount, ...]) -> tuple[Mount, ...] | None:
+        """Return mounts with the cluster's Docker API for Docker's socket; None: it is not here."""
+        sockets, spec = self._docker_sockets, work.entry.template.container
+        return mounts if sockets is None else await asyncio.to_thread(sockets.mounts, spec, mounts)
+
+    async def _volumes(self, work: Work, *, is_again: bool) -> VolumePlan | Refused:
+        """Make the volumes of a task; those that its last container had stay as they are."""
+        plan = volume_plan(work.entry.template.container.mounts, work.parts, work.cluster_id)
+        if isinstance(plan, Refused):
+            return plan
+        for name in plan.need:
+            if not await self._runtime.volume_exists(name):
+                return Refused(
+                    Refusal.VOLUME_MISSING,
+                    f"volume {name} is no longer on this node, and is not created again because "
+                    "its data would be missing: restore it, or run `docker volume create`",
+                )
+        for request in plan.make:
+            if is_again and await self._runtime.volume_exists(request.name):
+                continue
+            refused = await self._runtime.ensure_volume(request)
+            if refused is not None:
+                return refused
+        if plan.make:
+            self._volume_made()
+        return plan
+
+    async def _attach(self, work: Work, shared: dict[ServiceKey, str]) -> Attached | AttachRefused:
+        own = own_network(work, shared)
+        if own is not None:
+            return Attached(own)
+        return await self._network.attach(
+            work.task, work.entry.template, work.parts, work.entry.ports
+        )
+
+    async def find(self, work: Work) -> Container | None:
+        """Return the attempt's container, found by name and labels; None: there is none."""
+        found = await self._runtime.inspect(container_name(work))
+        return found if found is not None and found.identity == work.identity else None
+
+    # ---- start -----------------------------------------------------------------------------------
+
+    async def start(self, work: Work, state: TaskState) -> Event:
+        """Start the container and run its post_start hooks."""
+        if not await self._services.may_run(work):
+            return StepRefused(Refused(Refusal.OTHER, NOT_GRANTED, retryable=True))
+        done = await self._runtime.start(state.container_id)
+        if isinstance(done, Refused) and self._services.has_lapsed(work.task.task_id):
+            done = Refused(Refusal.OTHER, NOT_GRANTED, retryable=True)  # ended while it started
+        if isinstance(done, Refused):
+            remark = self._platforms.remark(state.image_digest)
+            if remark and done.refusal is Refusal.COMMAND_NOT_EXECUTABLE:
+                done = replace(done, message=f"{remark}: {done.message}")
+            return StepRefused(done)
+        assert isinstance(done, Started)
+        for hook in work.entry.template.container.post_start:
+            failure = await run_hook(self._runtime, state.container_id, hook)
+            if failure:
+                return HookFailed(f"post_start `{' '.join(hook.command)}` {failure}")
+        found = await self._runtime.inspect(state.container_id)
+        if found is None:
+            return ContainerGone()
+        started_unix_s = found.started_unix_s or self._clock.unix_s()
+        return ContainerStarted(started_unix_s, found.health, found.check_failure)
+
+    # ---- watch -----------------------------------------------------------------------------------
+
+    async def watch(self, work: Work, state: TaskState) -> Event:
+        """Wait for the container's end.
+
+        If another attempt follows, it does not wait for the reason: see `explained`.
+        """
+        await self.drop_ahead(work)  # the container had ended, and somebody ran `docker restart`
+        container_id = state.container_id
+        rules = TaskRules(work.entry.template.restart, is_job=work.entry.is_job)
+        may_return = not rules.is_job and rules.restart.condition is not RestartCondition.NONE
+
+        def process_ended() -> None:
+            self._services.process_ended(container_id, may_return=may_return)
+            if _needs_nothing(work, state) and returns_at_once(state, rules, self._now()):
+                self._create_ahead(replace(work, attempt=work.attempt + 1), state)
+
+        found = await self._runtime.wait(container_id, process_ended)
+        if found is None:
+            return ContainerGone()
+        has_lapsed = self._services.has_lapsed(work.task.task_id)
+        ended = replace(ended_event(found), has_lapsed=has_lapsed)
+        if ended.exit_code and found.finished_unix_s - found.started_unix_s < PLATFORM_FAILURE_S:
+            ended = replace(ended, remark=self._platforms.remark(state.image_digest))
+        now = self._now()
+        if not ended.exit_code or pause_after(state, ended, rules, now) is not None:
+            return ended
+        self._services.process_ended(container_id, may_return=False)  # before the log is read
+        ended = await self.explained(container_id, ended, LAST_OUTPUT_TIMEOUT_S)
+        return replace(ended, late_s=self._clock.monotonic_s() - now.at_s)
+
+    def _now(self) -> Now:
+        return Now(self._clock.monotonic_s(), self._clock.unix_s())
+
+    async def explained(
+        self, container_id: str, ended: ContainerEnded, timeout_s: float = LAST_OUTPUT_SOON_S
+    ) -> ContainerEnded:
+        """Return a failure with what the engine and the container's last output say of the reason.
+
+        Args:
+            container_id: The container.
+            ended: What is known of its end.
+            timeout_s: Limit for reading its output.
+        """
+        if ended.exit_code == KILLED_EXIT_CODE and not ended.oom_killed:
+            with contextlib.suppress(DrayError):
+                ended = replace(ended, oom_killed=await self._runtime.was_oom(container_id))
+        if ended.exit_code and not ended.remark:
+            ended = replace(ended, remark=await self._last_output(container_id, timeout_s))
+        return ended
+
+    async def _last_output(self, container_id: str, timeout_s: float) -> str:
+        """Return the end of a container's output; empty when it cannot be read in time."""
+        output = b""
+        with contextlib.suppress(DrayError, TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                query = LogQuery(tail_lines=LAST_LINES)
+                async with self._runtime.logs(container_id, query) as chunks:
+                    async for chunk in chunks:
+                        output = (output + chunk.data + b"\n")[-OUTPUT_BYTES_MAX:]
+        return last_output(output)
+
+    # ---- stop ------------------------------------------------------------------------------------
+
+    async def stop(self, work: Work, state: TaskState) -> Event:
+        """Withdraw the endpoint, drain connections, run pre_stop hooks, then stop the container."""
+        container_id = state.container_id
+        if not container_id:
+            found = await self.find(work)
+            if found is None:
+                return ContainerStopped()
+            container_id = found.container_id
+        found = await self._runtime.inspect(container_id)
+        if found is None or found.state not in (ContainerState.RUNNING, ContainerState.PAUSED):
+            return ContainerStopped()
+        spec = work.entry.template.container
+        has_others = False
+        if state.started_unix_s:
+            has_others = await self._services.withdrawn(work.task.slot.service_key)
+        is_orderly = state.stop_cause is not None and state.stop_cause.is_orderly
+        if has_others and state.address and is_orderly:
+            await self._drain(found.pid, spec.stop_grace_s)
+        if is_orderly:
+            await stop_gracefully(self._runtime, self._clock, container_id, spec)
+        else:
+            await self._runtime.stop(container_id, signal="", grace_s=spec.stop_grace_s)
+        return ContainerStopped()
+
+    async def _drain(self, pid: int, grace_s: float) -> None:
+        """Wait until a container has no TCP connections left, for at most its grace period."""
+        ends_at_s = self._clock.monotonic_s() + grace_s
+        with contextlib.suppress(DrayError):  # without a count there is nothing to wait for
+            while await self._network.connections(pid):
+                left_s = ends_at_s - self._clock.monotonic_s()
+                if left_s <= 0:
+                    return
+                await self._clock.sleep(min(left_s, DRAIN_POLL_S))
+
+    # ---- clean up --------------------------------------------------------------------------------
+
+    async def remove_outdated(self, work: Work) -> None:
+        """Remove the container of the attempt before the previous one, whose logs stay readable."""
+        former = replace(work, attempt=work.attempt - 2)
+        if former.attempt >= 1 and (found := await self.find(former)) is not None:
+            await self._remove(found.container_id)
+
+    async def forget(self, work: Work, state: TaskState) -> None:
+        """Remove a task's containers, address and files from the node. Volumes stay."""
+        await self.drop_ahead(work)
+        # After quick crashes, the container of the attempt before the previous one may be left.
+        for attempt in range(max(1, state.attempt - 2), state.attempt + 2):
+            found = await self.find(replace(work, attempt=attempt))
+            if found is not None:
+                if self._keep_output is not None:
+                    await self._keep_output(replace(work, attempt=attempt), found.container_id)
+                await self._remove(found.container_id)
+        await self._network.release(state.task_id)
+        await self._contents.remove(state.task_id)
+
+    async def _remove(self, container_id: str) -> None:
+        """Remove a container once those who follow its logs have read all of them."""
+        await self._read_out(container_id)
+        await self._runtime.remove(container_id)

@@ -1,0 +1,325 @@
+"""Holds the states of all tasks of the node and writes them to the disk.
+
+Every event goes through `TaskTable.apply`. The leader is told only what is on the disk, so that
+(attempt, state) never goes back, even when the daemon is killed before a write. Changes within a
+short time are one write.
+
+A container may run again before anybody has found out why it ended. So the leader is told of the
+end when the reason is known, and of the next attempt after that: `hold`, `tell_end`, `release`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
+from types import MappingProxyType
+
+from dray.clock import Clock
+from dray.errors import DrayError
+from dray.log import Logger
+from dray.model import AttemptReport, AttemptState, RestartPolicy, ServiceKey
+from dray.names import TaskId
+from dray.node.agent.core.assignment import AssignedTasks
+from dray.node.agent.core.task import (
+    REASON_LENGTH_MAX,
+    Event,
+    Now,
+    TaskRules,
+    TaskState,
+    attempt_report,
+    step,
+)
+from dray.node.agent.disk.disk_format import pack_task, pack_tasks
+
+__all__ = ["Signal", "TaskTable"]
+
+_WRITE_DEBOUNCE_S = 0.01
+_WRITE_RETRY_S = 1.0  # after a failed write
+_NO_RULES = TaskRules(RestartPolicy(delay_s=0.0))  # such a task waits for an assignment anyway
+
+
+class Signal:
+    """A change counter that can be waited on."""
+
+    def __init__(self) -> None:
+        self.number = 0
+        self._waiting: set[asyncio.Future[None]] = set()
+
+    def send(self) -> None:
+        """Increase the number and wake all waiters."""
+        self.number += 1
+        waiting, self._waiting = self._waiting, set()
+        for future in waiting:
+            if not future.done():
+                future.set_result(None)
+
+    async def wait(self, after: int) -> int:
+        """Return the number once it is above `after`."""
+        while self.number <= after:
+            future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self._waiting.add(future)
+            try:
+                await future
+            finally:
+                self._waiting.discard(future)
+        return self.number
+
+
+@dataclass(frozen=True, slots=True)
+class _Held:
+    """What the leader is told of a task while the end of an attempt is explained to it."""
+
+    attempt: int
+    report: AttemptReport
+
+
+@dataclass(frozen=True, slots=True)
+class _Entry:
+    """A task's state, encoded for the disk and the leader; cached until the state changes."""
+
+    state: TaskState
+    report: AttemptReport
+    packed: str
+
+
+class TaskTable:
+    """The states of all tasks of the node."""
+
+    def __init__(self, clock: Clock, log: Logger, write: Callable[[bytes], None]) -> None:
+        """Make an empty table.
+
+        Args:
+            clock: Dates changes.
+            log: Gets a line for every change of state.
+            write: Writes the packed tasks to the disk; blocks; raises `DrayError`.
+        """
+        self._clock = clock
+        self._log = log
+        self._write = write
+        self._boot_id = ""
+        self._states: dict[TaskId, TaskState] = {}
+        self._rules: dict[TaskId, TaskRules] = {}
+        self._entries: dict[TaskId, _Entry] = {}
+        self._stored: dict[TaskId, _Entry] = {}
+        self._held: dict[TaskId, _Held] = {}
+        self._persisted: dict[TaskId, AttemptReport] = {}
+        self._persisted_number = -1
+        self._writing = asyncio.Lock()
+        self.orphans: frozenset[TaskId] = frozenset()
+        self.changed = Signal()
+        """Sent when any task changes."""
+        self.persisted = Signal()
+        """Sent when `reports` changes."""
+
+    @property
+    def states(self) -> Mapping[TaskId, TaskState]:
+        """All tasks."""
+        return MappingProxyType(self._states)
+
+    @property
+    def reports(self) -> Mapping[TaskId, AttemptReport]:
+        """The reports for the leader: each task's state that is on the disk, or an earlier one."""
+        return MappingProxyType(self._persisted)
+
+    def now(self) -> Now:
+        """Return the time on both clocks."""
+        return Now(self._clock.monotonic_s(), self._clock.unix_s())
+
+    def load(self, states: Iterable[TaskState], orphans: Iterable[TaskId], boot_id: str) -> None:
+        """Take over the stored tasks; `boot_id`, the kernel's of now, is stored with them."""
+        self._boot_id = boot_id
+        self._states = {state.task_id: state for state in states}
+        self.orphans = frozenset(orphans) & self._states.keys()
+        self.changed.send()
+
+    def set_rules(self, assigned: AssignedTasks) -> None:
+        """Take the restart rules of the assigned tasks."""
+        for task in assigned.assignment.tasks:
+            entry = assigned.entry(task)
+            self._rules[task.task_id] = TaskRules(entry.template.restart, is_job=entry.is_job)
+
+    def rules(self, task_id: TaskId) -> TaskRules:
+        """Return the restart rules of a task; the default ones when its revision is not known."""
+        return self._rules.get(task_id, _NO_RULES)
+
+    def add(self, state: TaskState) -> None:
+        """Add a task."""
+        assert state.task_id not in self._states, state
+        self._states[state.task_id] = state
+        self.changed.send()
+
+    def apply(self, task_id: TaskId, event: Event) -> TaskState:
+        """Apply an event to a task; return its state after it."""
+        before = self._states[task_id]
+        after = step(before, event, self.rules(task_id), self.now())
+        if after is not before:
+            self._states[task_id] = after
+            self._log_change(before, after)
+            self.changed.send()
+        return after
+
+    def put(self, state: TaskState) -> None:
+        """Replace a task's state by a later one."""
+        before = self._states[state.task_id]
+        assert state.version >= before.version, (before, state)
+        if state != before:
+            self._states[state.task_id] = state
+            self.changed.send()
+
+    def note(self, task_id: TaskId, reason: str) -> None:
+        """Set the reason for which a pending task waits."""
+        state = self._states[task_id]
+        if state.state is AttemptState.PENDING and state.reason != reason:
+            self._states[task_id] = replace(state, reason=reason[:REASON_LENGTH_MAX])
+            self.changed.send()
+
+    def hold(self, state: TaskState) -> None:
+        """Tell the leader nothing new of a task whose attempt has ended, until `tell_end`."""
+        last = self._persisted.get(state.task_id) or attempt_report(state)
+        self._held[state.task_id] = _Held(state.attempt, last)
+
+    def tell_end(self, state: TaskState, reason: str) -> None:
+        """Tell the leader of the end of an attempt, until `release` even if the next one runs.
+
+        Args:
+            state: The task when the attempt had ended.
+            reason: Why it ended, as found out since.
+        """
+        explained = replace(state, reason=reason)
+        if reason != state.reason:
+            self._log_state(explained)
+            now = self._states.get(state.task_id)
+            if now is not None and now.version == state.version:
+                self._states[state.task_id] = replace(now, reason=reason)
+                self.changed.send()
+        held = self._held.get(state.task_id)
+        if held is not None and held.attempt == state.attempt:
+            self._held[state.task_id] = _Held(state.attempt, attempt_report(explained))
+            self._tell()
+
+    def release(self, state: TaskState) -> None:
+        """Tell the leader of a task as it is now, unless a later attempt has ended meanwhile."""
+        held = self._held.get(state.task_id)
+        if held is not None and held.attempt == state.attempt:
+            del self._held[state.task_id]
+            self._tell()
+
+    def release_all(self) -> None:
+        """Tell the leader of all tasks as they are: nobody explains an end any more."""
+        self._held.clear()
+        self._tell()
+
+    def remove(self, task_id: TaskId) -> None:
+        """Forget a task."""
+        self._states.pop(task_id, None)
+        self._held.pop(task_id, None)
+        self._rules.pop(task_id, None)
+        self.orphans -= {task_id}
+        self.changed.send()
+
+    def by_service(self) -> Mapping[ServiceKey, list[TaskState]]:
+        """Return the tasks by service."""
+        found: defaultdict[ServiceKey, list[TaskState]] = defaultdict(list)
+        for state in self._states.values():
+            found[state.slot.service_key].append(state)
+        return found
+
+    def _log_change(self, before: TaskState, after: TaskState) -> None:
+        if after.version != before.version:
+            self._log_state(after)
+
+    def _log_state(self, state: TaskState) -> None:
+        slot = state.slot
+        failed = state.state in (AttemptState.FAILED, AttemptState.REJECTED)
+        write = self._log.warning if failed else self._log.info
+        write(
+            "task changed",
+            task_id=state.task_id,
+            project=slot.project,
+            slot=f"{slot.service}.{slot.slot}",
+            attempt=state.attempt,
+            outcome=state.state.name.lower(),
+            reason=state.reason,
+        )
+
+    # ---- on the disk -----------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Write changes to the disk until cancelled; retryable errors (a full disk) are retried.
+
+        Raises:
+            DrayError: The disk fails for good.
+        """
+        number = -1
+        while True:
+            number = await self.changed.wait(number)
+            await asyncio.sleep(_WRITE_DEBOUNCE_S)
+            try:
+                await self.flushed()
+            except DrayError as error:
+                if not error.retryable:
+                    raise
+                self._log.warning("cannot store tasks", error=str(error))
+                await self._clock.sleep(_WRITE_RETRY_S)
+                number = -1
+
+    async def flushed(self) -> None:
+        """Return once all changes so far are on the disk. Callers at the same time share a write.
+
+        Raises:
+            DrayError: The write failed (retryable).
+        """
+        wanted = self.changed.number
+        async with self._writing:
+            if self._persisted_number >= wanted:
+                return
+            number = self.changed.number
+            self._entries = {
+                task_id: entry
+                if (entry := self._entries.get(task_id)) is not None and entry.state is state
+                else _Entry(state, attempt_report(state), pack_task(state))
+                for task_id, state in self._states.items()
+            }
+            reports = {task_id: entry.report for task_id, entry in self._entries.items()}
+            packed = [entry.packed for entry in self._entries.values()]
+            data = pack_tasks(packed, self.orphans, self._boot_id)
+            try:
+                await asyncio.to_thread(self._write, data)
+            except DrayError as error:
+                self._persisted = _behind(self._persisted, reports, str(error))
+                self.persisted.send()
+                raise
+            self._stored = self._entries
+            self._persisted_number = number
+        self._tell()
+
+    def _tell(self) -> None:
+        """Make the reports for the leader again, once there are any."""
+        if self._persisted_number < 0:
+            return
+        self._persisted = {
+            task_id: self._report(task_id, entry) for task_id, entry in self._stored.items()
+        }
+        self.persisted.send()
+
+    def _report(self, task_id: TaskId, entry: _Entry) -> AttemptReport:
+        """Return what the leader is told of a task: never more than is on the disk."""
+        held, state = self._held.get(task_id), entry.state
+        if held is None or state.is_done or not state.is_wanted:
+            return entry.report
+        told = held.report
+        return told if (told.attempt, told.state) <= state.version else entry.report
+
+
+def _behind(
+    persisted: Mapping[TaskId, AttemptReport], now: Mapping[TaskId, AttemptReport], why: str
+) -> dict[TaskId, AttemptReport]:
+    """Return the reports while writing fails: the stored states, with the error as the reason."""
+    told = {}
+    for task_id, before in persisted.items():
+        after = now.get(task_id)
+        is_new = after is not None and (after.attempt, after.state) > (before.attempt, before.state)
+        told[task_id] = replace(before, reason=why[:REASON_LENGTH_MAX]) if is_new else before
+    return told

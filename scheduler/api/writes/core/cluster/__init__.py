@@ -1,0 +1,1 @@
+"""Writes to the cluster itself: nodes, users, tokens, keys and its settings."""

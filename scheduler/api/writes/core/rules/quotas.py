@@ -1,0 +1,143 @@
+"""Decides whether a user's quota allows a change of a project.
+
+What counts is what placement sets aside: reservations, times replicas. Limits count for nothing,
+and who reserves nothing only uses up replicas. Of services with a task on every node each node
+counts that they may run on; of jobs, the tasks that may run at once, also when they have ended; of
+services that are scaled automatically, the most replicas, so that scaling never breaks a quota.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from dray.errors import ResourceExhausted
+from dray.model import GLOBAL_KINDS, NodeRecord, ServiceSpec
+from dray.scheduler.access.core.permissions import matches
+from dray.scheduler.api.core.lookup import services_of
+from dray.scheduler.planning.placement.constraints.eligibility import may_suit
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.units import format_bytes, format_cpus
+from dray.views import Role, User
+
+__all__ = ["takes_quota"]
+
+_Amounts: TypeAlias = tuple[int, int, int]
+"""Reserved thousandths of a CPU, reserved bytes of memory, replicas."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Resource:
+    """Something that a quota bounds.
+
+    Attributes:
+        field: Its field of `Quota`.
+        flag: The argument of `dray user set`.
+        name: Its name for people.
+        text: Writes an amount as that argument takes it.
+    """
+
+    field: str
+    flag: str
+    name: str
+    text: Callable[[int], str]
+
+
+_RESOURCES: Final = (
+    _Resource("cpu_millis", "--cpus", "CPUs", format_cpus),
+    _Resource("memory_bytes", "--memory", "memory", format_bytes),
+    _Resource("replicas", "--replicas", "replicas", str),
+)
+
+
+def takes_quota(before: Snapshot, after: Snapshot, project: str, user: User | None) -> bool:
+    """Return whether a change takes some of its maker's quota: then no other may be made meanwhile.
+
+    What takes no more than before is allowed, however much that is.
+
+    Args:
+        before: The store as it is.
+        after: The store with the change.
+        project: The only project that changes.
+        user: Who changes it; None: it is not known, and nothing is bounded.
+
+    Raises:
+        ResourceExhausted: It takes more than is left. The message has the numbers.
+    """
+    if user is None or user.quota is None:
+        return False
+    uses = _Uses(before.nodes.values())
+    old, new = (
+        uses.sum(each.spec for each in services_of(store, project, with_runs=True).values())
+        for store in (before, after)
+    )
+    bounds = [getattr(user.quota, each.field) for each in _RESOURCES]
+    asked = [
+        0 if bound is None else max(0, more - less)
+        for bound, more, less in zip(bounds, new, old, strict=True)
+    ]
+    if not any(asked):
+        return False
+    in_use = _by_project(before, user, uses)
+    told, flags = [], []
+    for index, resource in enumerate(_RESOURCES):
+        used = sum(amounts[index] for amounts in in_use.values())
+        if not asked[index] or used + asked[index] <= bounds[index]:
+            continue
+        most = max(in_use, key=lambda name: (in_use[name][index], name), default="")
+        text = resource.text
+        by = f" ({text(in_use[most][index])} by project {most})" if used else ""
+        told.append(
+            f"{resource.name}: {text(used)} of {text(bounds[index])} in use{by}, "
+            f"{text(asked[index])} more needed"
+        )
+        flags.append(f"{resource.flag} {text(used + asked[index])}")
+    if told:
+        raise ResourceExhausted(
+            f"this exceeds the quota of {user.name}. {'; '.join(told)}",
+            hint=f"use less, or ask an admin for: `dray user set {user.name} {' '.join(flags)}`",
+        )
+    return True
+
+
+def _by_project(snapshot: Snapshot, user: User, uses: _Uses) -> Mapping[str, _Amounts]:
+    """Return what each project uses that a user may change."""
+    specs: dict[str, list[ServiceSpec]] = {}
+    for key, record in snapshot.services.items():
+        specs.setdefault(key.project, []).append(record.spec)
+    return {
+        project: uses.sum(own)
+        for project, own in specs.items()
+        if user.role is not Role.DEPLOYER or matches(project, user.projects)
+    }
+
+
+class _Uses:
+    """Adds up what services use on some nodes."""
+
+    def __init__(self, nodes: Iterable[NodeRecord]) -> None:
+        self._nodes = tuple(nodes)
+        self._suitable: dict[Hashable, int] = {}  # nodes, by what a service asks of them
+
+    def sum(self, services: Iterable[ServiceSpec]) -> _Amounts:
+        """Return what services use together."""
+        cpu_millis = memory_bytes = replicas = 0
+        for spec in services:
+            count, reserved = self._tasks(spec), spec.task.reservations
+            cpu_millis += count * reserved.cpu_millis
+            memory_bytes += count * reserved.memory_bytes
+            replicas += count
+        return cpu_millis, memory_bytes, replicas
+
+    def _tasks(self, spec: ServiceSpec) -> int:
+        """Return how many tasks of a service run at once; a job by the clock counts as one run."""
+        if spec.dray.run is not None and spec.dray.run.due_unix_s:
+            return 0
+        mode = spec.mode
+        if mode.kind not in GLOBAL_KINDS:
+            return min(spec.replicas_most, mode.parallel_max or spec.replicas_most)
+        asks = (spec.placement.constraints, spec.dray.tolerations)
+        if asks not in self._suitable:
+            self._suitable[asks] = sum(may_suit(spec, node) for node in self._nodes)
+        return self._suitable[asks]

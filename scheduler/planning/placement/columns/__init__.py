@@ -1,0 +1,1 @@
+"""The cluster and the requests of tasks as numpy columns, with one row per node."""

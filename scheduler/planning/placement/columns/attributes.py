@@ -1,0 +1,94 @@
+"""The attributes of nodes as columns: names, labels, taints, platforms and prices."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Sequence
+from itertools import islice
+from typing import Any, Final
+
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.constraints.eligibility import attribute_reader
+from dray.scheduler.planning.placement.node import PlacementNode
+
+__all__ = ["Attributes"]
+
+MASKS_MAX: Final = 256
+"""Computed conditions that are kept."""
+
+
+class Attributes:
+    """Attributes of the nodes as columns, computed on first use.
+
+    Attributes:
+        nodes: The nodes, row by row.
+        masks: Computed conditions on these attributes by key, at most `MASKS_MAX`.
+    """
+
+    def __init__(self, nodes: Sequence[PlacementNode]) -> None:
+        """Keep the nodes."""
+        self.nodes = nodes
+        self.masks: dict[Hashable, Any] = {}
+        self._codes: dict[str, tuple[NDArray[np.intp], dict[str | None, int]]] = {}
+        self._prices: dict[str, NDArray[np.float64]] = {}
+
+    def codes(self, key: str) -> tuple[NDArray[np.intp], dict[str | None, int]] | None:
+        """Return a code for the value of each node, intp[n_nodes], and the code of each value.
+
+        None if there is no such attribute. A node without the label has the value None.
+        """
+        found = self._codes.get(key)
+        if found is not None:
+            return found
+        read = attribute_reader(key)
+        if read is None:
+            return None
+        numbers: dict[str | None, int] = {}
+        codes = [numbers.setdefault(read(node), len(numbers)) for node in self.nodes]
+        found = (np.array(codes, dtype=np.intp), numbers)
+        self._codes[key] = found
+        return found
+
+    def mask(self, key: Hashable, test: Callable[[PlacementNode], bool]) -> NDArray[np.bool_]:
+        """Return the result of a test for each node, bool[n_nodes], computed once for each key."""
+        found: NDArray[np.bool_] | None = self.masks.get(key)
+        if found is None:
+            found = np.array([test(node) for node in self.nodes], dtype=np.bool_)
+            self.keep(key, found)
+        return found
+
+    def keep(self, key: Hashable, value: object) -> None:
+        """Keep a value that depends on the attributes alone; the oldest are dropped for it."""
+        self.masks = _bounded({**self.masks, key: value}, MASKS_MAX)
+
+    def prices(self, label: str) -> NDArray[np.float64]:
+        """Return each node's price: float64[n_nodes].
+
+        A node without a valid price counts as the most expensive one; without any, all cost 1.
+        """
+        found = self._prices.get(label)
+        if found is None:
+            told = [_price(node, label) for node in self.nodes]
+            most = max((price for price in told if price is not None), default=1.0)
+            found = np.array([most if price is None else price for price in told], dtype=np.float64)
+            self._prices[label] = found
+        return found
+
+    def price_ranks(self, label: str) -> NDArray[np.int64]:
+        """Return the rank of each node's price, from 0 for the cheapest: int64[n_nodes]."""
+        ranks = np.unique(self.prices(label), return_inverse=True)[1]
+        return np.asarray(ranks, dtype=np.int64)
+
+
+def _price(node: PlacementNode, label: str) -> float | None:
+    text = next((value for name, value in node.labels if name == label), "")
+    try:
+        price = float(text)
+    except ValueError:
+        return None
+    return price if 0 <= price < float("inf") else None
+
+
+def _bounded(values: dict[Hashable, Any], most: int) -> dict[Hashable, Any]:
+    """Return the newest values. Mappings are replaced and never changed: others may read them."""
+    beyond = len(values) - most
+    return dict(islice(values.items(), beyond, None)) if beyond > 0 else values

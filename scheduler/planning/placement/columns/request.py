@@ -1,0 +1,198 @@
+"""Translates the requests of a group of tasks into the terms of the cluster's columns."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from dataclasses import dataclass, field
+from typing import Final
+
+from dray.model import (
+    GPU_MILLIS_WHOLE,
+    Affinity,
+    AffinityTarget,
+    GpuRequest,
+    NetworkMode,
+    PackingPolicy,
+    ServiceKey,
+    ServiceSpec,
+    SlotKey,
+)
+from dray.names import NodeId
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cluster import ClusterView, reservation_row
+from dray.scheduler.planning.placement.constraints.eligibility import attribute_reader
+from dray.scheduler.planning.placement.node import PortUse, host_ports, kind_of
+from dray.scheduler.planning.placement.result import RefusalReason
+from dray.scheduler.planning.placement.score import Demand
+
+__all__ = ["MODELS_MAX", "Ask", "Household", "TaskGroup", "ask_of", "gpu_demand"]
+
+MODELS_MAX: Final = 62
+"""Models of GPUs that the score tells apart; further ones count as the last."""
+
+
+@dataclass(frozen=True, slots=True)
+class Household:
+    """Tasks that belong on one node, since their services hang together by local volumes.
+
+    Attributes:
+        name: Its name; groups with the same one are of the same household.
+        tasks: All its tasks, those that start later included: service, specification, number.
+        home: The node with the data that there is; None: there is none yet, so any node with room
+            for all will do.
+        among: The only possible nodes, or None.
+    """
+
+    name: str
+    tasks: tuple[tuple[ServiceKey, ServiceSpec, int], ...] = field(hash=False)
+    home: NodeId | None = None
+    among: frozenset[NodeId] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class TaskGroup:
+    """New tasks of one service with equal requests, which are placed together.
+
+    Attributes:
+        service: The service.
+        spec: Its specification.
+        slots: Slots that need a node, in order.
+        replicas_wanted: All tasks that the service will have when everything is placed.
+        pinned_to: The only possible node (it has a volume's data), or None.
+        project_policy: Stands for the service's policy INHERIT; INHERIT here means BINPACK.
+        gang: Groups with the same name are placed together or not at all; empty: no gang.
+        leaving: Nodes of the service's tasks that end or are replaced by these ones: they do not
+            count when replicas are kept apart.
+        household: The tasks that it shares a node with, or None.
+        among: The only possible nodes (they have mounted its network data), or None.
+    """
+
+    service: ServiceKey
+    spec: ServiceSpec
+    slots: tuple[SlotKey, ...]
+    replicas_wanted: int
+    pinned_to: NodeId | None = None
+    project_policy: PackingPolicy = PackingPolicy.INHERIT
+    gang: str = ""
+    leaving: tuple[NodeId, ...] = ()
+    household: Household | None = None
+    among: frozenset[NodeId] | None = None
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Ask:
+    """The requests of a group's tasks, which do not change while it is placed.
+
+    Attributes:
+        spec: The service.
+        amounts: int64[n_resources], the amounts that one task takes.
+        floor: int64[n_resources], the free amounts that a node needs: the lowest number where the
+            task takes nothing, so that a deficit there does not matter.
+        columns: Resources of which it takes some; that of tasks is always among them.
+        demand: The same for the score and the choice of devices.
+        gpu: GPUs, or None.
+        model_ok: bool[n_models], the usable models; None: any.
+        policy: BINPACK or SPREAD.
+        ports: Ports of the node.
+        rules: Affinities.
+        refused: Reasons why no node can take it.
+        fixed: Key of its conditions on nodes' attributes.
+        key: Key of its ranking of nodes: groups with equal keys share one.
+    """
+
+    spec: ServiceSpec
+    amounts: NDArray[np.int64]
+    floor: NDArray[np.int64]
+    columns: tuple[int, ...]
+    demand: Demand
+    gpu: GpuRequest | None
+    model_ok: NDArray[np.bool_] | None
+    policy: PackingPolicy
+    ports: tuple[PortUse, ...]
+    rules: tuple[Affinity, ...]
+    refused: tuple[RefusalReason, ...]
+    fixed: Hashable
+    key: Hashable
+
+
+def ask_of(view: ClusterView, spec: ServiceSpec, project_policy: PackingPolicy) -> Ask:
+    """Return the requests of a service's tasks."""
+    reservations = spec.task.reservations
+    amounts = reservation_row(reservations, view.resources)
+    gpu = reservations.gpu
+    policy = spec.dray.policy
+    if policy is PackingPolicy.INHERIT:
+        policy = project_policy
+    if policy is PackingPolicy.INHERIT:
+        policy = PackingPolicy.BINPACK
+    image_platform = spec.task.container.image.platform
+    refused = _refused(view, spec)
+    fixed = (
+        spec.placement.constraints,
+        spec.placement.platforms,
+        image_platform,
+        spec.task.container.placeholders,
+        spec.dray.singleton,
+        spec.dray.tolerations,
+        refused,
+    )
+    models = gpu.models if gpu is not None else ()
+    return Ask(
+        spec,
+        amounts,
+        np.where(amounts > 0, amounts, np.iinfo(np.int64).min),
+        tuple(int(column) for column in np.flatnonzero(amounts)),
+        gpu_demand(view.models, gpu, amounts),
+        gpu,
+        np.array([model in models for model in view.models], dtype=np.bool_) if models else None,
+        policy,
+        tuple(host_ports(spec)),
+        _rules(spec),
+        refused,
+        fixed,
+        (fixed, kind_of(reservations), policy),
+    )
+
+
+def gpu_demand(
+    models: tuple[str, ...], gpu: GpuRequest | None, amounts: NDArray[np.int64]
+) -> Demand:
+    """Return a task's requests as the score uses them.
+
+    Args:
+        models: The cluster's models of GPUs.
+        gpu: The requested GPUs.
+        amounts: int64[n], of the resources that the score uses.
+    """
+    if gpu is None:
+        return Demand(amounts)
+    known = {min(code, MODELS_MAX) for code, name in enumerate(models) if name in gpu.models}
+    bits = sum(1 << code for code in known) if gpu.models else -1
+    return Demand(amounts, gpu.count, gpu.millis_per_gpu, bits)
+
+
+def _rules(spec: ServiceSpec) -> tuple[Affinity, ...]:
+    """Return the service's affinities; one that shares another's namespace must run beside it."""
+    lenders = (Affinity(AffinityTarget.SERVICE, each, required=True) for each in spec.task.lenders)
+    return (*spec.dray.affinities, *lenders)
+
+
+def _refused(view: ClusterView, spec: ServiceSpec) -> tuple[RefusalReason, ...]:
+    """Return the reasons for requests that no node of this cluster can meet.
+
+    They are refused everywhere, never ignored.
+    """
+    reservations = spec.task.reservations
+    preferences = spec.placement.spread_over
+    generic = {each.kind for each in reservations.generic}
+    gpu = reservations.gpu
+    asked = {
+        RefusalReason.PREFERENCE: any(attribute_reader(key) is None for key in preferences),
+        RefusalReason.DEVICE: any(
+            each.device_ids or "gpu" not in each.capabilities for each in reservations.devices
+        ),
+        RefusalReason.AFFINITY: spec.task.network_mode is NetworkMode.CONTAINER,
+        RefusalReason.GPU: gpu is not None and not 1 <= gpu.millis_per_gpu <= GPU_MILLIS_WHOLE,
+        RefusalReason.GENERIC: not generic <= set(view.resources),
+    }
+    return tuple(reason for reason, is_asked in asked.items() if is_asked)

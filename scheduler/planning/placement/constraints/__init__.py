@@ -1,0 +1,1 @@
+"""Which nodes may take a task, and why the others may not."""

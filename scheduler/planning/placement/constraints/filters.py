@@ -1,0 +1,97 @@
+"""Conditions on nodes' attributes: constraints, platforms and taints, as one mask per reason.
+
+They depend on the nodes' attributes alone, so they are computed once for all services with the same
+requests.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from dray.model import PlacementConstraint, ServiceSpec
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.attributes import Attributes
+from dray.scheduler.planning.placement.columns.request import Ask
+from dray.scheduler.planning.placement.constraints.eligibility import (
+    fits_platform,
+    meets,
+    tolerates,
+    wanted_platforms,
+)
+from dray.scheduler.planning.placement.node import PlacementNode
+from dray.scheduler.planning.placement.result import RefusalReason
+
+__all__ = ["FixedMasks", "Mask", "fixed_masks"]
+
+Mask: TypeAlias = "tuple[RefusalReason, NDArray[np.bool_]]"
+"""A reason, and bool[n_nodes]: True where the condition holds."""
+
+
+@dataclass(frozen=True, slots=True)
+class FixedMasks:
+    """Conditions on nodes' attributes.
+
+    Attributes:
+        masks: One by one.
+        all: bool[n_nodes], where all of them hold.
+    """
+
+    masks: tuple[Mask, ...]
+    all: NDArray[np.bool_]
+
+
+def fixed_masks(attributes: Attributes, ask: Ask) -> FixedMasks:
+    """Return the conditions on labels, platforms and taints."""
+    found: FixedMasks | None = attributes.masks.get(ask.fixed)
+    if found is None:
+        masks = tuple(_masks(attributes, ask.spec, ask.refused))
+        everywhere = np.ones(len(attributes.nodes), dtype=np.bool_)
+        for _, mask in masks:
+            everywhere &= mask
+        found = FixedMasks(masks, everywhere)
+        attributes.keep(ask.fixed, found)
+    return found
+
+
+def _masks(
+    attributes: Attributes, spec: ServiceSpec, refused: tuple[RefusalReason, ...]
+) -> list[Mask]:
+    masks = [
+        (RefusalReason.CONSTRAINT, _constraint(attributes, constraint))
+        for constraint in spec.placement.constraints
+    ]
+    masks += [
+        (RefusalReason.PLATFORM, attributes.mask(("platform", wanted), _platform_test(wanted)))
+        for wanted in wanted_platforms(spec)
+    ]
+    if spec.task.container.placeholders:
+        known = attributes.mask("placeholders", lambda node: node.knows_placeholders)
+        masks.append((RefusalReason.RELEASE, known))
+    if spec.dray.singleton:
+        guarding = attributes.mask("singletons", lambda node: node.guards_singletons)
+        masks.append((RefusalReason.RELEASE, guarding))
+    if not attributes.mask("untainted", lambda node: not node.taints).all():
+        tolerations = spec.dray.tolerations
+        tolerated = attributes.mask(
+            ("taints", tolerations), lambda node: tolerates(tolerations, node.taints)
+        )
+        masks.append((RefusalReason.TAINT, tolerated))
+    nowhere = np.zeros(len(attributes.nodes), dtype=np.bool_)
+    masks += [(reason, nowhere) for reason in refused]
+    return masks
+
+
+def _constraint(attributes: Attributes, constraint: PlacementConstraint) -> NDArray[np.bool_]:
+    """Return where a constraint holds; one about an unknown attribute holds nowhere."""
+    found = attributes.codes(constraint.key)
+    if found is None:
+        return np.zeros(len(attributes.nodes), dtype=np.bool_)
+    codes, numbers = found
+    holds: NDArray[np.bool_] = np.array([*map(meets(constraint), numbers)], dtype=np.bool_)
+    return holds[codes]
+
+
+def _platform_test(wanted: tuple[str, ...]) -> Callable[[PlacementNode], bool]:
+    return lambda node: fits_platform(node.platform, wanted)

@@ -1,0 +1,357 @@
+"""Pins services to the nodes that hold their data: named local volumes and bind mounts.
+
+Such a mount pins its service to the node where the data was first created, by a stored verdict; a
+path that every machine has, such as `/etc/localtime`, does not. Without a verdict the service's
+first task decides, and the others wait for it; `households` brings services together that share
+volumes. While that node is down the service waits, unless it
+accepts the loss of the data.
+
+Names may have placeholders. With `{{.Task.Slot}}` each slot has data of its own, which pins that
+slot alone. A name with the node or the task in it means that each node, or each task, begins with a
+volume of its own, as in Swarm: that pins nothing.
+
+Replicas that `max_replicas_per_node` keeps apart find their node's own folder under one path. It
+pins the slot alone.
+
+A bind mount on a network file system goes wherever the same is mounted at the same path. The
+verdict says which one it is, so that an empty folder never stands for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dray.model import (
+    MountKind,
+    ServiceKey,
+    ServiceSpec,
+    VolumeLoss,
+    VolumeSpec,
+    is_everywhere,
+)
+from dray.names import NodeId
+from dray.scheduler.planning.reconcile.actions import Note, VerdictChange, VerdictDrop, VerdictPut
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.templates.swarm import Mistake, Placeholders, Reach, fill, has_placeholders, reach
+
+__all__ = [
+    "Pinning",
+    "external_pins",
+    "first_home",
+    "is_local",
+    "is_lost",
+    "is_on_network",
+    "name_in",
+    "nodes_with",
+    "own_data",
+    "pinning_of",
+    "volume_keys",
+]
+
+_SHARED_TYPES: Final = frozenset({"nfs", "nfs4", "cifs"})  # `type` of the local driver's options
+
+
+@dataclass(frozen=True, slots=True)
+class Pinning:
+    """The effect of a service's data on its nodes.
+
+    Attributes:
+        node_id: The only possible node; None: any, so far.
+        pins: Volumes to pin to the node of the next task.
+        is_open: The data has no node yet: one task goes first.
+        is_torn: Its volumes are on different nodes: it cannot run.
+        is_shared: Some of its data is on a network file system: two tasks would write the same.
+        verdicts: Changes of volume pins.
+        notes: Remarks for users.
+    """
+
+    node_id: NodeId | None = None
+    pins: tuple[VolumeKey, ...] = ()
+    is_open: bool = False
+    is_torn: bool = False
+    is_shared: bool = False
+    verdicts: tuple[VerdictChange, ...] = ()
+    notes: tuple[Note, ...] = ()
+
+
+def volume_keys(
+    situation: Situation, service: ServiceKey, spec: ServiceSpec, slot: int = 0
+) -> list[VolumeKey]:
+    """Return the volumes and paths whose data pins a service, in order, each once.
+
+    Args:
+        situation: What the plan is made from.
+        service: The service.
+        spec: What was asked for.
+        slot: Those that only this slot has; 0: those that all its tasks share.
+    """
+    record = situation.snapshot.projects.get(service.project)
+    volumes = {each.key: each for each in record.spec.volumes} if record else {}
+    found: list[str] = []
+    folders: list[str] = []  # of which each slot has its own
+    for mount in spec.task.container.mounts:
+        if mount.kind is MountKind.BIND:
+            if is_everywhere(mount.source):
+                continue
+            is_own = _are_apart(spec) and not situation.network.nodes(mount.source)
+            (folders if is_own else found).append(mount.source)
+        elif mount.kind is MountKind.VOLUME and mount.source:
+            volume = volumes.get(mount.source)
+            if volume is None or is_local(volume):
+                found.append(volume.name if volume else f"{service.project}_{mount.source}")
+    if spec.task.container.placeholders:
+        wanted = Reach.SLOT if slot else Reach.SERVICE
+        found = [name_in(each, service, spec, slot) for each in found if reach(each) is wanted]
+    elif slot:
+        found = []
+    if slot:  # the first one keeps the path: a service that grows keeps its data
+        found += [path if slot == 1 else f"{path}//{slot}" for path in folders]
+    return [VolumeKey(service.project, name) for name in dict.fromkeys(found)]
+
+
+def _are_apart(spec: ServiceSpec) -> bool:
+    """Return whether not all replicas may be on one node."""
+    return 0 < spec.placement.replicas_per_node_max < spec.mode.replicas
+
+
+def name_in(name: str, service: ServiceKey, spec: ServiceSpec, slot: int) -> str:
+    """Return the name of a volume, or a path, as the tasks of a slot have it."""
+    if not spec.task.container.placeholders or not has_placeholders(name):
+        return name
+    values = Placeholders(service.project, service.service, spec.labels, slot)
+    filled = fill(name, values.given)
+    return name if isinstance(filled, Mistake) else filled  # a mistake is told by the node
+
+
+def own_data(
+    situation: Situation,
+    service: ServiceKey,
+    spec: ServiceSpec,
+    wanted: Mapping[int, NodeId | None],
+    held: Mapping[int, list[AssignedTask]],
+) -> dict[int, Pinning]:
+    """Return where each slot must run because of data that only it has; empty: there is none.
+
+    Args:
+        situation: What the plan is made from.
+        service: The service.
+        spec: What was asked for.
+        wanted: Its slots, with the node that holds the data which they share.
+        held: Its tasks by slot.
+    """
+    may_have = spec.task.container.placeholders or _are_apart(spec)
+    if not may_have or not volume_keys(situation, service, spec, 1):
+        return {}
+    found = {}
+    for slot, node_id in wanted.items():
+        own = pinning_of(situation, service, spec, held.get(slot, ()), slot)
+        if node_id is not None and own.node_id is not None and node_id != own.node_id:
+            here, there = situation.node_name(own.node_id), situation.node_name(node_id)
+            message = (
+                f"the data of replica {slot} is on {here}, and the data that all replicas share "
+                f"is on {there}: it cannot run until both are on one node"
+            )
+            note = Note(f"{service.project}/{service.service}", message)
+            own = Pinning(own.node_id, is_torn=True, notes=(note,))
+        found[slot] = own
+    return found
+
+
+def pinning_of(
+    situation: Situation,
+    service: ServiceKey,
+    spec: ServiceSpec,
+    items: Iterable[AssignedTask],
+    slot: int = 0,
+) -> Pinning:
+    """Return where a service, or one slot of it, must run because of its data.
+
+    Args:
+        situation: What the plan is made from.
+        service: The service.
+        spec: What was asked for.
+        items: All tasks that it has.
+        slot: Only for data that this slot alone has; 0: for data that all its tasks share.
+    """
+    keys = volume_keys(situation, service, spec, slot)
+    foreign = [] if slot else external_pins(situation, service, spec)
+    if not keys and not foreign:
+        return Pinning()
+    stored = situation.snapshot.volume_pins
+    before = [stored[key] for key in keys if key in stored]
+    known = [_located(situation, pin) for pin in before]
+    moved = tuple(
+        VerdictPut(now, "it is on a network file system")
+        for pin, now in zip(before, known, strict=True)
+        if pin != now
+    )
+    pins = [pin for pin in known if not pin.export]
+    if spec.dray.volume_loss is VolumeLoss.ACCEPT:
+        lost = [pin for pin in pins if is_lost(situation, pin.node_id)]
+        if lost:
+            drops = tuple(VerdictDrop(pin, "it was lost with its node") for pin in lost)
+            return Pinning(is_open=True, is_torn=True, verdicts=(*drops, *moved))
+    open_keys = tuple(key for key in keys if key not in stored)
+    nodes = sorted({pin.node_id for pin in (*pins, *foreign)})
+    if len(nodes) > 1:
+        return _torn(situation, service, [*pins, *foreign])
+    is_shared = len(pins) < len(known)
+    node_id = nodes[0] if nodes else _first_home_of(situation, items, open_keys)
+    if node_id is None:
+        is_open = bool(open_keys)
+        return Pinning(pins=open_keys, is_open=is_open, is_shared=is_shared, verdicts=moved)
+    fresh = [
+        _located(situation, VolumePin(key.project, key.volume, node_id, situation.now_unix_s))
+        for key in open_keys
+        if any(item.node_id == node_id for item in items) and _is_told(situation, node_id, key)
+    ]
+    puts = tuple(VerdictPut(pin, "its task is there") for pin in fresh)
+    is_shared |= any(pin.export for pin in fresh)
+    if not nodes and len(fresh) == len(open_keys) and all(pin.export for pin in fresh):
+        return Pinning(is_shared=True, verdicts=(*moved, *puts))
+    made = _made(situation, pins)
+    notes = _waiting(situation, service, node_id)
+    verdicts = (*made, *moved, *puts)
+    return Pinning(node_id, open_keys, is_shared=is_shared, verdicts=verdicts, notes=notes)
+
+
+def nodes_with(situation: Situation, keys: Iterable[VolumeKey]) -> frozenset[NodeId] | None:
+    """Return the nodes that have all of this data which is on network file systems.
+
+    None: none of it is. Data that nobody has used yet is on one if any node says so.
+    """
+    found: frozenset[NodeId] | None = None
+    for key in keys:
+        if not is_on_network(situation, key):
+            continue
+        by_place = situation.network.nodes(key.volume)
+        pin = situation.snapshot.volume_pins.get(key)
+        if pin is None:
+            nodes = frozenset(node_id for each in by_place.values() for node_id in each)
+        else:
+            nodes = by_place.get(_located(situation, pin).export, frozenset())
+        found = nodes if found is None else found & nodes
+    return found
+
+
+def is_on_network(situation: Situation, key: VolumeKey) -> bool:
+    """Return whether data is on a network file system, so that it pins nothing to one node."""
+    if not _is_path(key):
+        return False
+    pin = situation.snapshot.volume_pins.get(key)
+    if pin is None:
+        return bool(situation.network.nodes(key.volume))
+    return bool(_located(situation, pin).export)
+
+
+def _is_path(key: VolumeKey) -> bool:
+    """Return whether it is a bind mount, not a named volume."""
+    return key.volume.startswith("/")
+
+
+def _is_told(situation: Situation, node_id: NodeId, key: VolumeKey) -> bool:
+    """Return whether it is known whose data a node has there: before, nothing is concluded."""
+    return not _is_path(key) or situation.network.place(node_id, key.volume) is not None
+
+
+def _located(situation: Situation, pin: VolumePin) -> VolumePin:
+    """Return a pin with the network data that its node reports there.
+
+    When the node has none, or is unknown, what is stored still holds: it may not be mounted yet.
+    """
+    if not pin.volume.startswith("/"):
+        return pin
+    place = situation.network.place(pin.node_id, pin.volume)
+    if not place or place == pin.export:
+        return pin
+    if pin.export and situation.network.nodes(pin.volume).get(pin.export):
+        return pin  # others still have it: this node has mounted something else
+    return replace(pin, export=place)
+
+
+def _first_home_of(
+    situation: Situation, items: Iterable[AssignedTask], keys: Iterable[VolumeKey]
+) -> NodeId | None:
+    """Return the node of the first task if new data belongs there, or None."""
+    home = first_home(situation, items) if keys else None
+    nodes = None if home is None else nodes_with(situation, keys)
+    return home if nodes is None or home in nodes else None
+
+
+def external_pins(situation: Situation, service: ServiceKey, spec: ServiceSpec) -> list[VolumePin]:
+    """Return the pins of a service's external volumes that other projects have created.
+
+    A volume that exists on several nodes does not pin.
+    """
+    record = situation.snapshot.projects.get(service.project)
+    external = (
+        {each.key: each.name for each in record.spec.volumes if each.external} if record else {}
+    )
+    mounts = spec.task.container.mounts
+    names = {
+        external[m.source] for m in mounts if m.kind is MountKind.VOLUME and m.source in external
+    }
+    if not names:
+        return []
+    found: dict[str, dict[NodeId, VolumePin]] = {}
+    for pin in situation.snapshot.volume_pins.values():
+        if pin.volume in names:
+            found.setdefault(pin.volume, {})[pin.node_id] = pin
+    return [pin for _, pins in sorted(found.items()) if len(pins) == 1 for pin in pins.values()]
+
+
+def is_local(volume: VolumeSpec) -> bool:
+    """Return whether a volume's data is on one node; external volumes do not count."""
+    is_shared = dict(volume.driver_opts).get("type", "") in _SHARED_TYPES
+    return not volume.external and volume.driver in ("", "local") and not is_shared
+
+
+def is_lost(situation: Situation, node_id: NodeId) -> bool:
+    """Return whether a node is down or was removed, and its data with it."""
+    return situation.is_down(node_id) or not situation.is_registered(node_id)
+
+
+def first_home(situation: Situation, items: Iterable[AssignedTask]) -> NodeId | None:
+    """Return the node of the service's first task, which must have created its data, or None."""
+    homes = [item for item in items if not item.task.stop and not situation.is_given_up(item)]
+    return min(homes, key=lambda each: each.task.task_id).node_id if homes else None
+
+
+def _made(situation: Situation, pins: list[VolumePin]) -> tuple[VerdictChange, ...]:
+    """Return the changes for volumes that their node has reported for the first time."""
+    changes = []
+    for pin in pins:
+        node = situation.node(pin.node_id)
+        if not pin.is_made and node is not None and pin.volume in node.volumes:
+            changes.append(VerdictPut(replace(pin, is_made=True), "its node has it"))
+    return tuple(changes)
+
+
+def _torn(situation: Situation, service: ServiceKey, pins: list[VolumePin]) -> Pinning:
+    where = ", ".join(f"{pin.volume} on {situation.node_name(pin.node_id)}" for pin in pins)
+    message = f"its data is on different nodes ({where}): move it to one node, or it cannot run"
+    note = Note(f"{service.project}/{service.service}", message)
+    return Pinning(is_torn=True, notes=(note,))
+
+
+def _waiting(situation: Situation, service: ServiceKey, node_id: NodeId) -> tuple[Note, ...]:
+    """Return the note of a service whose data is out of reach."""
+    subject = f"{service.project}/{service.service}"
+    name = situation.node_name(node_id)
+    if not situation.is_registered(node_id):
+        message = f"its data was on node {name}, which was removed; `x-dray.volume_loss: accept` "
+        message += "starts without it"
+        return (Note(subject, message),)
+    if situation.is_down(node_id):
+        return (
+            Note(subject, f"its data is on node {name}, which is down: it waits for that node"),
+        )
+    if situation.is_drained(node_id):
+        message = f"its data is on node {name}, which is being drained: its tasks stay there"
+        return (Note(subject, message),)
+    return ()

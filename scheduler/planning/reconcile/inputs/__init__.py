@@ -1,0 +1,1 @@
+"""What planning knows of the cluster: nodes, tasks, revisions, reports and traffic."""

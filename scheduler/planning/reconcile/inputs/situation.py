@@ -1,0 +1,202 @@
+"""Answers the questions of planning about nodes, tasks and revisions.
+
+A `Situation` is the input of one plan: the snapshot, the reports, the time, and an index of the
+assigned tasks. It decides nothing, and *unknown* never counts as yes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from dray.model import (
+    JOB_KINDS,
+    TERMINAL_ATTEMPT_STATES,
+    AttemptReport,
+    AttemptState,
+    Availability,
+    NodeCondition,
+    ServiceKey,
+    ServiceRecord,
+    ServiceRevision,
+)
+from dray.names import IdFactory, NodeId, TaskId
+from dray.node_messages import GRANT_S
+from dray.scheduler.planning.reconcile.damage import damage_of
+from dray.scheduler.planning.reconcile.data.network_data import NetworkData
+from dray.scheduler.planning.reconcile.inputs.accepting_nodes import accepts_new
+from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, Observed
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
+from dray.scheduler.planning.reconcile.moves import leaving_tasks
+from dray.scheduler.store.core.snapshot import Snapshot
+
+__all__ = ["SINGLETON_MARGIN_S", "AssignedTask", "Situation"]
+
+SINGLETON_MARGIN_S = GRANT_S + 2.0  # the least that a singleton is waited for; 2 s are for clocks
+
+
+class Situation:
+    """The input of one plan."""
+
+    def __init__(
+        self,
+        snapshot: Snapshot,
+        observed: Observed,
+        now_unix_s: float,
+        ids: IdFactory,
+        held: Mapping[ServiceKey, Mapping[int, list[AssignedTask]]] | None = None,
+    ) -> None:
+        """Look at the assignments once, unless `held` knows them already."""
+        self.snapshot = snapshot
+        self.observed = observed
+        self.now_unix_s = now_unix_s
+        self.ids = ids
+        self.wake_at_unix_s: float | None = None
+        self.project = ""  # that is being planned; empty: none in particular
+        self.timed: set[str] = set()
+        self.held = TaskIndex(snapshot) if held is None else held
+        self.damage = damage_of(snapshot)
+        self.network = NetworkData(observed)
+        self._same: dict[tuple[ServiceKey, ServiceRevision, ServiceRevision], bool] = {}
+        self.leaving = leaving_tasks(snapshot.moves, self.held, self.has_ended)
+        self._runs: dict[ServiceKey, list[ServiceRecord]] | None = None
+
+    def wake_at(self, at_unix_s: float) -> None:
+        """Request the next plan of the project at that time at the latest."""
+        self.timed.add(self.project)
+        if self.wake_at_unix_s is None or at_unix_s < self.wake_at_unix_s:
+            self.wake_at_unix_s = at_unix_s
+
+    def new_task_id(self) -> TaskId:
+        """Return the id of a new task."""
+        return TaskId(self.ids.new())
+
+    # ---- nodes
+
+    def node(self, node_id: NodeId) -> NodeObservation | None:
+        """Return the reports of a node; None: it is unknown."""
+        return self.observed.nodes.get(node_id)
+
+    def node_name(self, node_id: NodeId) -> str:
+        """Return a node's name, or its id if it is not registered."""
+        record = self.snapshot.nodes.get(node_id)
+        return record.name if record else node_id
+
+    def is_registered(self, node_id: NodeId) -> bool:
+        """Return whether a node is in the registry; otherwise it was removed for good."""
+        return node_id in self.snapshot.nodes
+
+    def is_down(self, node_id: NodeId) -> bool:
+        """Return whether a node is down."""
+        node = self.node(node_id)
+        return node is not None and node.condition is NodeCondition.DOWN
+
+    def is_isolated(self, node_id: NodeId) -> bool:
+        """Return whether a node's peers cannot reach it."""
+        node = self.node(node_id)
+        return node is not None and node.condition is NodeCondition.ISOLATED
+
+    def is_drained(self, node_id: NodeId) -> bool:
+        """Return whether a node must be emptied: it is being drained, or is leaving."""
+        record, node = self.snapshot.nodes.get(node_id), self.node(node_id)
+        is_asked = record is not None and record.availability is Availability.DRAIN
+        return is_asked or (node is not None and node.is_leaving)
+
+    def accepts_new(self, node_id: NodeId) -> bool:
+        """Return whether a node may get new tasks."""
+        return accepts_new(self.snapshot, self.observed, node_id)
+
+    # ---- tasks
+
+    def attempt(self, item: AssignedTask) -> AttemptReport | None:
+        """Return the newest attempt of a task; None: unknown."""
+        return self.observed.attempts.get(item.task.task_id)
+
+    def is_given_up(self, item: AssignedTask, *, is_singleton: bool = False) -> bool:
+        """Return whether a task is lost with its node, which is down or was removed.
+
+        A singleton is lost when its last grant has run out, whatever became of its node, and not
+        before: a node that was removed by force may have run it until then.
+        """
+        if self.is_registered(item.node_id):
+            return self.has_lapsed(item.node_id) if is_singleton else self.is_down(item.node_id)
+        verdict = self.snapshot.node_verdicts.get(item.node_id)
+        if verdict is None or not is_singleton:
+            return True
+        over_at_s = (verdict.down_since_unix_s or self.now_unix_s) + SINGLETON_MARGIN_S
+        if self.now_unix_s < over_at_s:
+            self.wake_at(over_at_s)
+            return False
+        return True
+
+    def has_lapsed(self, node_id: NodeId) -> bool:
+        """Return whether a node is out of reach for so long that no singleton runs there.
+
+        One of an older release ends none, also while it is being upgraded: it must be down as well.
+        """
+        node = self.node(node_id)
+        if node is None or not node.has_lapsed:
+            return False
+        has_guard = node.info is None or node.info.guards_singletons
+        return has_guard or node.condition is NodeCondition.DOWN
+
+    def has_ended(self, item: AssignedTask, *, is_singleton: bool = False) -> bool:
+        """Return whether a task is lost, or its end was reported and its node will not restart it.
+
+        False if that is unknown.
+        """
+        return self.is_given_up(item, is_singleton=is_singleton) or self.has_reported_end(item)
+
+    def has_reported_end(self, item: AssignedTask) -> bool:
+        """Return whether a task's end was reported, and its node will not restart it."""
+        attempt = self.attempt(item)
+        if attempt is None or attempt.next_attempt_unix_s > 0:
+            return False
+        return attempt.state in TERMINAL_ATTEMPT_STATES
+
+    def serves(self, item: AssignedTask) -> bool:
+        """Return whether a task was reported as running and healthy, on a node that is up."""
+        return self.observed.serves(item.node_id, item.task.task_id)
+
+    # ---- revisions
+
+    def runs_of(self, job: ServiceKey) -> list[ServiceRecord]:
+        """Return the runs of a job that are not over."""
+        if self._runs is None:  # only clusters with such jobs pay for the look
+            self._runs = {}
+            for key, record in self.snapshot.services.items():
+                if (run := record.spec.dray.run) is not None:
+                    self._runs.setdefault(ServiceKey(key.project, run.job), []).append(record)
+        return self._runs.get(job, [])
+
+    def same_work(self, service: ServiceKey, one: ServiceRevision, other: ServiceRevision) -> bool:
+        """Return whether two revisions have the same tasks, so that none that runs is replaced.
+
+        False if a revision is no longer kept.
+        """
+        if one == other:
+            return True
+        key = (service, min(one, other), max(one, other))
+        if key not in self._same:
+            find = self.snapshot.service_revision
+            a, b = find(service, one), find(service, other)
+            self._same[key] = a is not None and b is not None and b.spec.keeps_tasks_of(a.spec)
+        return self._same[key]
+
+    def does_work(self, item: AssignedTask, revision: ServiceRevision) -> bool:
+        """Return whether a task need not be replaced by one of that revision.
+
+        One that an earlier restart rule let end for good must be, if the new one restarts it.
+        """
+        service, own = item.task.slot.service_key, item.task.service_revision
+        if own == revision:
+            return True
+        if not self.same_work(service, own, revision):
+            return False
+        attempt, record = self.attempt(item), self.snapshot.service_revision(service, revision)
+        if attempt is None or record is None or not self.has_reported_end(item):
+            return True
+        is_success = attempt.state is AttemptState.COMPLETED
+        is_own_end = is_success or attempt.state is AttemptState.FAILED
+        is_job = record.spec.mode.kind in JOB_KINDS
+        rule = record.spec.task.restart
+        return is_job or not is_own_end or not rule.always_restarts(is_success=is_success)

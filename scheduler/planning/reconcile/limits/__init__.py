@@ -1,0 +1,1 @@
+"""What holds tasks back from starting or moving: order, addresses, budgets, room, grants."""

@@ -1,0 +1,25 @@
+"""Tells users what a singleton waits for when its node is out of reach."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+from dray.model import ServiceKey
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
+
+__all__ = ["waits_of_singleton"]
+
+
+def waits_of_singleton(situation: Situation, key: ServiceKey) -> Iterator[str]:
+    """Yield why no other task of a singleton may start yet, and until when."""
+    for items in situation.held.get(key, {}).values():
+        for item in items:
+            node = situation.node(item.node_id)
+            if node is not None and node.lapses_unix_s and not node.has_lapsed:
+                until = datetime.fromtimestamp(node.lapses_unix_s, UTC)
+                name = situation.node_name(item.node_id)
+                yield (
+                    f"node {name} is out of reach and may run the task until {until:%H:%M:%S} UTC: "
+                    "no other one starts before"
+                )
