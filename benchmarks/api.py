@@ -19,6 +19,7 @@ import json
 import logging
 import multiprocessing
 import os
+import pty
 import resource
 import statistics
 import subprocess
@@ -130,15 +131,31 @@ def processes(hosts: list[HostPort], repeats: int, cache: str) -> dict[str, list
         "dray ps": words,
         "dray ps --format json": [*words, "--format", "json"],
     }
+    commands["dray ps, in a terminal"] = words
     found: dict[str, list[float]] = defaultdict(list)
     for number in range(repeats + 1):
         for name, command in commands.items():
             start_s, used_s = time.perf_counter(), _children_s()
-            subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=environment)
+            if name.endswith("terminal"):
+                _run_in_terminal(command, environment)
+            else:
+                subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=environment)
             if number:
                 found[name].append((time.perf_counter() - start_s) * 1000)
                 found[f"{name}, processor"].append((_children_s() - used_s) * 1000)
     return found
+
+
+def _run_in_terminal(command: list[str], environment: dict[str, str]) -> None:
+    """Run a command whose output is a terminal of 80 columns, which is read at once."""
+    ours, theirs = pty.openpty()
+    with subprocess.Popen(command, stdout=theirs, env=environment) as process:
+        os.close(theirs)
+        with contextlib.suppress(OSError):  # the other end is closed
+            while os.read(ours, 65_536):
+                pass
+    os.close(ours)
+    assert process.returncode == 0
 
 
 def _children_s() -> float:

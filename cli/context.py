@@ -32,7 +32,8 @@ class Context:
         from dray.cli.screen.render import show
 
         chosen = self.settings.output_format or OutputFormat.TABLE
-        show(view, chosen, self.out, is_color=self.settings.is_color)
+        environment = dict(self.settings.environment)
+        show(view, chosen, self.out, is_color=self.settings.is_color, environment=environment)
 
     def warn(self, text: str) -> None:
         """Tell the person something, without touching the results."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, TextIO
 
 from dray.cli.settings import OutputFormat
@@ -12,16 +14,26 @@ if TYPE_CHECKING:
     from rich.console import Console
     from rich.table import Table as RichTable
 
-__all__ = ["PIPE_WIDTH", "grid", "show", "show_plain", "table_text"]
+__all__ = ["PIPE_WIDTH", "grid", "show", "show_plain", "write_table"]
 
 # Columns of what is not a terminal: nothing is folded or cut for a program that reads it.
 PIPE_WIDTH: Final = 10_000
+_WIDTH_DEFAULT: Final = 80  # of a terminal that does not tell
+_PLAIN_TERMINALS: Final = ("dumb", "unknown")
+_NO_VARIABLES: Final[Mapping[str, str]] = {}
 _INDENT: Final = "    "
 # Bell, backspace and vertical movements, which rich takes out of what it prints as well.
 _NOT_PRINTED: Final = dict.fromkeys((7, 8, 11, 12, 13))
 
 
-def show(view: View, output_format: OutputFormat, stream: TextIO, *, is_color: bool = True) -> None:
+def show(
+    view: View,
+    output_format: OutputFormat,
+    stream: TextIO,
+    *,
+    is_color: bool = True,
+    environment: Mapping[str, str] = _NO_VARIABLES,
+) -> None:
     """Write a view.
 
     Args:
@@ -29,16 +41,17 @@ def show(view: View, output_format: OutputFormat, stream: TextIO, *, is_color: b
         output_format: For people or for programs.
         stream: Where to.
         is_color: Whether a terminal gets colours.
+        environment: Its `TERM` and `COLUMNS` tell of a terminal.
     """
     if output_format is not OutputFormat.TABLE:
         show_plain(view.plain(), output_format, stream)
         return
-    table = view.table()
-    lines = None if stream.isatty() else _lines(table)
-    if lines is not None and _widest(lines) <= PIPE_WIDTH:
-        stream.write("".join(f"{line}\n" for line in lines).translate(_NOT_PRINTED))
-        return  # a pipe needs nothing of rich, whose import costs as much as that of gRPC
-    table_text(table, _console(stream, is_color=is_color))
+    if not stream.isatty():
+        write_table(view.table(), stream, None)
+        return
+    is_bold = is_color and environment.get("TERM") not in _PLAIN_TERMINALS
+    width = _width(stream, environment.get("COLUMNS", ""))
+    write_table(view.table(), stream, width, is_bold=is_bold)
 
 
 def show_plain(value: object, output_format: OutputFormat, stream: TextIO) -> None:
@@ -52,18 +65,34 @@ def show_plain(value: object, output_format: OutputFormat, stream: TextIO) -> No
     yaml.dump(value, stream, Dumper=dumper, sort_keys=False, allow_unicode=True, width=PIPE_WIDTH)
 
 
-def table_text(table: Table, console: Console) -> None:
-    """Write a table that fits the console: what is too long is folded, never cut."""
-    lines = _fitted(table, console.width)
-    if lines is None:
-        console.print(grid(table))
-        return
-    # Rich takes a second for 2,000 rows; nothing is folded here, so nothing needs its layout.
-    from rich.text import Text
+def write_table(table: Table, stream: TextIO, width: int | None, *, is_bold: bool = False) -> None:
+    """Write a table: what is too long is folded, never cut.
 
-    console.print(Text(lines[0], style="bold"), soft_wrap=True)
-    if len(lines) > 1:
-        console.print(Text("\n".join(lines[1:])), soft_wrap=True)
+    Only folding is left to rich: its import costs as much as that of gRPC, and 2,000 rows a second.
+
+    Args:
+        table: What to write.
+        stream: Where to.
+        width: Columns of the terminal; None: it is none, and each row keeps all its cells.
+        is_bold: Whether the headings are.
+    """
+    lines = _lines(table) if width is None else _fitted(table, width)
+    if lines is None or _widest(lines) > PIPE_WIDTH:
+        _console(stream, width or PIPE_WIDTH, is_color=is_bold).print(grid(table))
+        return
+    if is_bold:
+        lines[0] = f"\x1b[1m{lines[0]}\x1b[0m"
+    stream.write("".join(f"{line}\n" for line in lines).translate(_NOT_PRINTED))
+
+
+def _width(terminal: TextIO, said: str) -> int:
+    """Return the columns of a terminal, unless a number of them is said."""
+    if said.isascii() and said.isdigit() and 0 < int(said[:9]) <= PIPE_WIDTH:
+        return int(said)
+    try:
+        return os.get_terminal_size(terminal.fileno()).columns or _WIDTH_DEFAULT
+    except (OSError, ValueError):
+        return _WIDTH_DEFAULT
 
 
 def _fitted(table: Table, width: int) -> list[str] | None:
@@ -99,11 +128,13 @@ def _fitted(table: Table, width: int) -> list[str] | None:
 def _lines(table: Table) -> list[str] | None:
     """Return a table's lines as `grid` draws them where nothing is folded; None: it must be."""
     rows = (table.columns, *table.rows)
-    if any("\n" in cell or "\t" in cell for row in rows for cell in row):
+    everything = "".join(map("".join, rows))
+    if "\n" in everything or "\t" in everything:
         return None
-    is_ascii = all("".join(row).isascii() for row in rows)
-    measure = len if is_ascii else _cells
+    measure = len if everything.isascii() else _cells
     widths = [max(map(measure, column)) for column in zip(*rows, strict=True)]
+    if measure is len:
+        return ["  ".join(map(str.ljust, row, widths)) for row in rows]
     return [
         "  ".join(
             [cell + " " * (width - measure(cell)) for cell, width in zip(row, widths, strict=True)]
@@ -139,7 +170,7 @@ def grid(table: Table) -> RichTable:
     return drawn
 
 
-def _console(stream: TextIO, *, is_color: bool) -> Console:
+def _console(stream: TextIO, width: int, *, is_color: bool) -> Console:
     from rich.console import Console
 
     class OurConsole(Console):
@@ -151,7 +182,7 @@ def _console(stream: TextIO, *, is_color: bool) -> Console:
 
     return OurConsole(
         file=stream,
-        width=None if stream.isatty() else PIPE_WIDTH,
+        width=width,
         color_system="auto" if is_color else None,
         highlight=False,
         markup=False,

@@ -10,7 +10,7 @@ import pytest
 import yaml
 from rich.console import Console
 
-from dray.cli.screen.render import PIPE_WIDTH, show, table_text
+from dray.cli.screen.render import PIPE_WIDTH, grid, show, write_table
 from dray.cli.settings import OutputFormat
 from dray.cli.views.tables import ComponentVersion, Table, VersionsView
 
@@ -40,8 +40,7 @@ class _Shown:
 
 def _shown(table: Table, width: int) -> list[str]:
     stream = io.StringIO()
-    console = Console(file=stream, width=width, color_system=None, force_terminal=False)
-    table_text(table, console)
+    write_table(table, stream, width)
     return stream.getvalue().splitlines()
 
 
@@ -90,12 +89,26 @@ def test_a_pipe_gets_whole_lines() -> None:
 @pytest.mark.parametrize(
     "cells", [("web", ""), ("schlüssel: 店", "x"), ("[bold]\x1b", "bell\x07"), ("two\nlines", "\t")]
 )
-def test_a_pipe_gets_what_a_wide_terminal_would(cells: tuple[str, str]) -> None:
+def test_a_pipe_gets_what_rich_would_draw(cells: tuple[str, str]) -> None:
     """Without rich, the same characters come out as with it."""
     table = Table(("NAME", "WHY"), (cells, ("a", "b")))
     stream = io.StringIO()
     show(_Shown(table), OutputFormat.TABLE, stream)
-    assert stream.getvalue().splitlines() == _shown(table, PIPE_WIDTH)
+    drawn = io.StringIO()
+    Console(file=drawn, width=PIPE_WIDTH, color_system=None).print(grid(table))
+    lines = [[line.split() for line in each.getvalue().splitlines()] for each in (stream, drawn)]
+    assert lines[0] == lines[1]
+
+
+def test_a_terminal_gets_bold_headings_in_its_width() -> None:
+    """Unless it is one that knows no escape codes."""
+    table = Table(("SLOT", "REASON"), (("web.1", "no node has room"),), has_notes=True)
+    for term, heading in (("xterm", "\x1b[1mSLOT \x1b[0m"), ("dumb", "SLOT ")):
+        terminal = _Terminal()
+        show(
+            _Shown(table), OutputFormat.TABLE, terminal, environment={"TERM": term, "COLUMNS": "20"}
+        )
+        assert terminal.getvalue().splitlines() == [heading, "web.1", "    no node has room"]
 
 
 @pytest.mark.parametrize(
