@@ -55,7 +55,6 @@ class Write:
 
 
 _ANY: Final = Write()
-_NO_SLOTS: Final = views.UsageQuery()
 
 
 class Client(StreamCalls, LargeCalls):
@@ -535,7 +534,7 @@ class Client(StreamCalls, LargeCalls):
         return await self._ask(request, views.ListEventsResponse)
 
     async def get_usage_history(
-        self, node: str, query: views.UsageQuery = _NO_SLOTS
+        self, node: str, query: views.UsageQuery | None = None
     ) -> views.GetUsageHistoryResponse:
         """Return what a node has used in the last hour, and the slots that are asked for.
 
@@ -543,7 +542,7 @@ class Client(StreamCalls, LargeCalls):
             Unimplemented: The node, or a scheduler, is of an older version and does not know.
         """
         request = cluster_pb2.GetUsageHistoryRequest(
-            node=node, query=to_proto(query, node_pb2.UsageQuery)
+            node=node, query=to_proto(query or views.UsageQuery(), node_pb2.UsageQuery)
         )
         return await self._ask(request, views.GetUsageHistoryResponse)
 

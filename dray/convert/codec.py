@@ -14,9 +14,10 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import sys
 import types
 import typing
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import MISSING, dataclass
 from typing import Any, Final, Generic, TypeVar, get_args, get_origin
 
@@ -78,6 +79,7 @@ _SCALARS: Final = {
 _PAIRS: Final = frozenset({("ContainerSpec", "extra_hosts"), ("Endpoint", "aliases")})
 # What an absent field without a default is; ids, enumerations and messages have no zero.
 _ZEROS: Final = {str: "", int: 0, float: 0.0, bool: False, bytes: b""}
+_AS_THEY_ARE: Final = (str, int, bool, bytes)
 _DEPTH_MAX: Final = 32  # messages in messages: the contract's deepest has 6
 
 
@@ -249,7 +251,8 @@ class _Codec:
         cls: The class.
         descriptor: Its message.
         rows: Its fields.
-        by_field: The same, by the field's descriptor (one object a field for good).
+        readers: Name and `decode` of each, by its descriptor (one object a field for good); None
+            in place of `decode`: the message holds the value as the model does.
         zeros: What fields without a default are when absent.
         required: Fields that may not be absent.
     """
@@ -257,7 +260,7 @@ class _Codec:
     cls: type[Any]
     descriptor: Descriptor
     rows: tuple[_Row, ...]
-    by_field: dict[FieldDescriptor, _Row]
+    readers: dict[FieldDescriptor, tuple[str, Callable[[Any], Any] | None]]
     zeros: dict[str, Any]
     required: tuple[str, ...]
 
@@ -278,14 +281,14 @@ class _Codec:
 
     def decode(self, message: Message) -> Any:
         """Return the class's instance."""
-        arguments = dict(self.zeros)
-        by_field = self.by_field
+        arguments = self.zeros.copy()
+        readers = self.readers
         for descriptor, item in message.ListFields():
-            row = by_field[descriptor]
+            name, decode = readers[descriptor]
             try:
-                arguments[row.name] = row.kind.decode(item)
+                arguments[name] = item if decode is None else decode(item)
             except Problem as problem:
-                problem.path.append(row.name)
+                problem.path.append(name)
                 raise
         for name in self.required:
             if name not in arguments:
@@ -324,8 +327,11 @@ def _build(cls: type[Any]) -> _Codec:
                 zeros[field.name] = zero
         else:
             _check_default(field.default, proto)
-    by_field = dict(zip(descriptor.fields, rows, strict=True))
-    return _Codec(cls, descriptor, tuple(rows), by_field, zeros, tuple(required))
+    readers = {
+        proto: (row.name, None if row.kind.decode in _AS_THEY_ARE else row.kind.decode)
+        for proto, row in zip(descriptor.fields, rows, strict=True)
+    }
+    return _Codec(cls, descriptor, tuple(rows), readers, zeros, tuple(required))
 
 
 def _descriptor(cls: type[Any]) -> Descriptor:
@@ -348,7 +354,8 @@ def _row(cls: type[Any], hint: Any, is_optional: bool, proto: FieldDescriptor) -
     is_list = get_origin(hint) is tuple and kind is not fields.STRING_LIST
     assert is_list == proto.is_repeated, (cls, proto.full_name)
     assert proto.has_presence or not is_optional or _has_empty_form(hint), (cls, proto.full_name)
-    return _Row(proto.name, kind, proto.has_presence)
+    # Interned, as the names of a constructor's arguments are: it finds those by identity.
+    return _Row(sys.intern(proto.name), kind, proto.has_presence)
 
 
 def _kind(cls: type[Any], hint: Any, is_optional: bool, proto: FieldDescriptor) -> Kind:
