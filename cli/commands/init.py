@@ -14,7 +14,6 @@ from dray.cli.commands.join import add_place, prepared
 from dray.cli.context import Context
 from dray.cli.daemons import load_part
 from dray.cli.exit_status import ExitCode, UsageError
-from dray.cli.settings import OutputFormat
 from dray.errors import AlreadyExists
 
 if TYPE_CHECKING:
@@ -140,7 +139,6 @@ def save_admin(contexts: Contexts, made: Made, name: str) -> None:
 
 def _run_elsewhere(given: argparse.Namespace, context: Context) -> ExitCode:
     """Make a cluster in an etcd of the person's own."""
-    from dray.cli.screen.render import show
     from dray.cli.views.tables import ClusterMadeView
 
     settings = context.settings
@@ -165,7 +163,5 @@ def _run_elsewhere(given: argparse.Namespace, context: Context) -> ExitCode:
         made.vip_range_cidr,
         made.node_prefix_length,
     )
-    show(
-        view, settings.output_format or OutputFormat.TABLE, context.out, is_color=settings.is_color
-    )
+    context.show(view)
     return ExitCode.CONVERGED

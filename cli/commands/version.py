@@ -8,7 +8,6 @@ from dray import __version__
 from dray.cli.command_line.arguments import add_format
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.settings import OutputFormat
 
 __all__ = ["add_arguments", "run"]
 
@@ -22,12 +21,9 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
     """Show the client's version."""
     import platform
 
-    from dray.cli.screen.render import show
     from dray.cli.views.tables import ComponentVersion, VersionsView
 
     system = f"{platform.system().lower()}/{platform.machine()}"
     client = ComponentVersion("client", __version__, platform.python_version(), system)
-    settings = context.settings
-    output_format = settings.output_format or OutputFormat.TABLE
-    show(VersionsView((client,)), output_format, context.out, is_color=settings.is_color)
+    context.show(VersionsView((client,)))
     return ExitCode.CONVERGED
