@@ -82,6 +82,11 @@ class Incoming:
                     break
         self._unsent += data[: len(data) - len(self.behind)]
 
+    def change_uri(self, uri: str) -> None:
+        """Have it passed on with another path and query; before anything is taken."""
+        self._unsent = self._unsent.replace(self.uri.encode(), uri.encode(), 1)
+        self.uri = uri
+
     def take(self) -> bytes:
         """Return the bytes of the request that came and were not taken yet; forget its body."""
         data = bytes(self._unsent)

@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 import h11
 
 from dray.cli.docker_api.cluster import Cluster
+from dray.cli.docker_api.core.container_names import with_task_names
 from dray.cli.docker_api.core.refusals import status_of
 from dray.cli.docker_api.core.routes import Call, Target, target_of
 from dray.cli.docker_api.engine import Engine
@@ -145,6 +146,7 @@ class DockerApi:
             if self._is_read_only and not _only_asks(request):
                 raise PermissionDenied("this socket is read-only")
             if target.call is None and not target.instead:
+                request.change_uri(with_task_names(request.uri))
                 return await self._engine.pass_on(request, reader, writer)
             body = await request.body(reader, writer)
             answer = await self._answer(target, body, request.headers.get("x-registry-auth", ""))

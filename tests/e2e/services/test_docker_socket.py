@@ -55,7 +55,8 @@ def test_a_task_that_mounts_the_socket(lab_factory: LabFactory) -> None:
         running = ["shop_all 1/1", "shop_ask 1/1", "shop_engine 1/1", "shop_web 2/2"]
         for service in ("all", "ask"):
             assert said(second, service, *SERVICES).splitlines() == running
-            assert "dray-shop-web-" in said(second, service, "docker", "ps")
+            by_name = said(second, service, "docker", "ps", "-f", "name=shop_web").splitlines()
+            assert ["dray-shop-web-" in line for line in by_name] == [False, True]
         assert "inactive" in said(second, "engine", "docker", "info", "--format", "{{.Swarm}}")
 
         scale = ("docker", "service", "scale", "-d", "shop_ask=0")
