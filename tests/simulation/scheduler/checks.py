@@ -35,6 +35,7 @@ from dray.scheduler.store.core.records import CronVerdict, JobVerdict, MovesReco
 from dray.scheduler.store.interface import Committed, Item, Put, Txn
 from tests.simulation.scheduler.gaps import Gaps
 from tests.simulation.scheduler.node import Daemon, SimNode
+from tests.simulation.scheduler.singletons import SINGLETON
 from tests.simulation.scheduler.ticks import TickChecks
 
 if TYPE_CHECKING:
@@ -142,7 +143,8 @@ class Checker:
         for task_id in set(before) - set(after):
             run = node.runs.get(task_id)
             has_ended = task_id in node.ended or (run is None and node.daemon is not Daemon.UP)
-            has_ended |= run is not None and run.is_one and run not in node.running()
+            # A singleton starts only by a grant: also one that has not reached its node yet.
+            has_ended |= before[task_id].slot.service == SINGLETON and run not in node.running()
             if not has_ended and not self._is_given_up(name, node_id):
                 self._broken(f"{name} forgot {before[task_id]} of {node.name}, which may run")
         for task_id in set(after) - set(before):

@@ -14,8 +14,9 @@ from dray.names import TaskId
 from dray.node.agent.core.grants import Grants
 from dray.node_messages import GrantReply, GrantRequest
 
-__all__ = ["GUARD_LATE_S", "SimSingletons"]
+__all__ = ["GUARD_LATE_S", "SINGLETON", "SimSingletons"]
 
+SINGLETON = "one"  # the name of the service that is one
 START_LEFT_S = 4.0
 GUARD_LATE_S = 0.5
 RATES = (0.97, 1.0, 1.03)  # a clock that is off by 3 % would be noticed within a minute

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.simulation.scheduler.world import broken_in
 
 
@@ -10,6 +12,12 @@ def test_the_cluster_becomes_what_was_asked(seed: int) -> None:
     print(f"replay: ./dev.sh test --layer simulation -- --seed {seed} -k 'scheduler and seeds'")
     broken, _ = broken_in(seed)
     assert not broken, "\n".join(broken)
+
+
+@pytest.mark.parametrize("number", [622, 1850])
+def test_a_singleton_that_never_reached_its_node(number: int) -> None:
+    """The node is cut off as it gets the task, which is given to another one after its grant."""
+    assert broken_in(number)[0] == []
 
 
 def test_the_same_seed_is_the_same_run() -> None:

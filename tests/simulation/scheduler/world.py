@@ -46,6 +46,7 @@ from tests.simulation.scheduler.checks import Checker
 from tests.simulation.scheduler.loop import UNIX_AT_START_S, VirtualLoop, run_virtual
 from tests.simulation.scheduler.node import SimNode
 from tests.simulation.scheduler.process import SimScheduler
+from tests.simulation.scheduler.singletons import SINGLETON
 from tests.simulation.scheduler.ticks import JOB, PERIOD_S, SCHEDULE
 
 __all__ = ["SchedulerWorld", "broken_in", "world_of"]
@@ -59,12 +60,12 @@ CHECK_S = 0.5
 TICKS_EVERY = 10  # of so many worlds one has a job that runs by the clock
 CLOCK_JUMPS_S = (0.0, 0.0, 60.0, -1.0)  # of a scheduler's wall clock, in the other worlds
 _EXTENSIONS = {
-    "one": ServiceExtensions(singleton=True),
+    SINGLETON: ServiceExtensions(singleton=True),
     "web": ServiceExtensions(priority=5, preempt=True),
     "api": ServiceExtensions(priority=-5, canary=Canary((34, 67), 2.0)),
     JOB: ServiceExtensions(schedule=SCHEDULE),
 }
-SERVICES = ("web", "api", "one", "job", "all", "db")
+SERVICES = ("web", "api", SINGLETON, "job", "all", "db")
 
 
 class SchedulerWorld:
@@ -255,7 +256,7 @@ class SchedulerWorld:
         return None if item is None else decode_as(item, ServiceRecord)
 
     def _replicas(self, name: str) -> int:
-        return 1 if name == "one" else self.rng.randint(0, 3)
+        return 1 if name == SINGLETON else self.rng.randint(0, 3)
 
     def _spec(self, name: str) -> ServiceSpec:
         modes = {
