@@ -14,18 +14,20 @@ import statistics
 import subprocess
 import sys
 import time
+from pathlib import Path
 from typing import Final
 
 from benchmarks.told import about
 
-HELP_BUDGET_MS: Final = 150.0
+HELP_BUDGET_MS: Final = 50.0
+DRAY: Final = str(Path(sys.executable).with_name("dray"))  # the script that people run
 COMMANDS: Final = {
     "interpreter": ["-c", "pass"],
     "argparse": ["-c", "import argparse"],
-    "help": ["-m", "dray.cli", "--help"],
-    "verb help": ["-m", "dray.cli", "config", "--help"],
-    "version": ["-m", "dray.cli", "version"],
-    "version json": ["-m", "dray.cli", "version", "--format", "json"],
+    "help": [DRAY, "--help"],
+    "verb help": [DRAY, "config", "--help"],
+    "version": [DRAY, "version"],
+    "version json": [DRAY, "version", "--format", "json"],
 }
 
 

@@ -139,7 +139,7 @@ def save_admin(contexts: Contexts, made: Made, name: str) -> None:
 
 def _run_elsewhere(given: argparse.Namespace, context: Context) -> ExitCode:
     """Make a cluster in an etcd of the person's own."""
-    from dray.cli.views.tables import ClusterMadeView
+    from dray.cli.views.installation import ClusterMadeView
 
     settings = context.settings
     try:

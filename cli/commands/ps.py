@@ -46,7 +46,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Show every slot: what it runs, where, and why not."""
     from dray.cli.connection import ask
     from dray.cli.exit_status import UsageError
-    from dray.cli.views.lists import TasksView, container_ids
+    from dray.cli.views.tasks import TasksView, container_ids
     from dray.clock import SystemClock
 
     services = given.services

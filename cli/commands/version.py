@@ -21,7 +21,7 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
     """Show the client's version."""
     import platform
 
-    from dray.cli.views.tables import ComponentVersion, VersionsView
+    from dray.cli.views.installation import ComponentVersion, VersionsView
 
     system = f"{platform.system().lower()}/{platform.machine()}"
     client = ComponentVersion("client", __version__, platform.python_version(), system)

@@ -247,8 +247,9 @@ def _volume(placed: PlacedVolume, now_s: float) -> _Said:
 
 def values_of(entry: Entry) -> list[tuple[str, str]]:
     """Return all that is known of an object, name by name, for whoever copies one of them."""
-    from dray.cli.views.lists import NodesView, ProjectsView, TasksView
+    from dray.cli.views.lists import NodesView, ProjectsView
     from dray.cli.views.storage import ImagesView, VolumesView
+    from dray.cli.views.tasks import TasksView
     from dray.views import StorageAnswer
 
     plain: dict[Any, Any]

@@ -28,9 +28,9 @@ from dray.cli.screen.top import screen
 from dray.cli.settings import CliSettings
 from dray.cli.views.changes import update_lines
 from dray.cli.views.details import ExplainView
-from dray.cli.views.lists import container_ids
 from dray.cli.views.log_lines import LinePrinter
 from dray.cli.views.scaling import scaling_lines
+from dray.cli.views.tasks import container_ids
 from dray.cli.views.text import age, bytes_text, counted, cpus, instant
 from dray.cli.views.top import TopState
 from dray.compose import Loaded, LoadRequest, load

@@ -14,9 +14,9 @@ from dray.cli.views.lists import (
     NodesView,
     OrphansView,
     ProjectsView,
-    TasksView,
 )
 from dray.cli.views.tables import View
+from dray.cli.views.tasks import TasksView
 from dray.cli.views.text import ports_text
 from dray.model import (
     Event,

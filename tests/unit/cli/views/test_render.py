@@ -12,7 +12,8 @@ from rich.console import Console
 
 from dray.cli.screen.render import PIPE_WIDTH, grid, show, write_table
 from dray.cli.settings import OutputFormat
-from dray.cli.views.tables import ComponentVersion, Table, VersionsView
+from dray.cli.views.installation import ComponentVersion, VersionsView
+from dray.cli.views.tables import Table
 
 _VIEW = VersionsView(
     (
