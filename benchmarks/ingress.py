@@ -47,6 +47,7 @@ NAME: Final = "shop.example.com"
 CADDY: Final = "dray-test/caddy:1"
 REPLICAS: Final = 4
 ROUTES: Final = 1_000
+TURNS: Final = 9  # of each proxy under `wrk`
 NODES: Final = 5
 FOLLOWED: Final = 10  # new containers
 COMPOSE: Final = f"""
@@ -66,6 +67,7 @@ name: follow
 services:
   web:
     image: {WEB.reference}
+    hostname: "{{{{.Task.ID}}}}"
     stop_grace_period: 1s
     x-ports: ["follow.test:80/http"]
     deploy: {{update_config: {{order: start-first, monitor: 0s}}}}
@@ -277,7 +279,7 @@ def beside(cluster: Cluster, client: Host, folder: Path) -> dict[str, Any]:
     runs: dict[str, list[tuple[float, float]]] = {"dray": [], "by_hand": []}
     try:
         time.sleep(1.0)
-        for _ in range(4):
+        for _ in range(TURNS):
             for kind, port in (("dray", 443), ("by_hand", 8443)):
                 runs[kind].append(_wrk(client, f"https://{NAME}:{port}/"))
     finally:
@@ -294,7 +296,7 @@ def beside(cluster: Cluster, client: Host, folder: Path) -> dict[str, Any]:
 
 def _wrk(client: Host, url: str) -> tuple[float, float]:
     """Return requests a second, and the 99th percentile of their times in ms."""
-    said = client.exec(["wrk", "-t1", "-c16", "-d4s", "--latency", url]).stdout
+    said = client.exec(["wrk", "-t1", "-c16", "-d3s", "--latency", url]).stdout
     per_s = re.search(r"Requests/sec:\s+([0-9.]+)", said)
     p99 = re.search(r"99%\s+([0-9.]+)(us|ms|s)", said)
     assert per_s, said

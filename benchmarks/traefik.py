@@ -12,11 +12,9 @@ time, the next 10 ms after an answer, while the service grows, loses a container
 from __future__ import annotations
 
 import argparse
-import io
 import json
 import subprocess
 import sys
-import tarfile
 import time
 from collections.abc import Sequence
 from datetime import datetime
@@ -26,6 +24,7 @@ from typing import Any, Final
 from benchmarks.told import about
 from tests.e2e.machines import Machines, machines
 from tests.lab import WEB, Host, Lab
+from tests.lab.images import Image, image_archive, program_files
 from tests.lab.process import Process
 from tests.lab.wait import wait_for
 
@@ -78,16 +77,10 @@ LIMIT_S: Final = 60.0
 QUIET_S: Final = 10.0  # without a failure: it has followed
 
 
-def import_program(host: Host, program: bytes) -> None:
-    """Make an image of one program on a host's engine."""
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w") as archive:
-        entry = tarfile.TarInfo("traefik")
-        entry.mode, entry.size = 0o755, len(program)
-        archive.addfile(entry, io.BytesIO(program))
-    name, tag = IMAGE.split(":")
-    changes = ['ENTRYPOINT ["/traefik"]']
-    host.docker.api.import_image_from_data(buffer.getvalue(), name, tag, changes=changes)
+def image_of(program: Path) -> bytes:
+    """Return an archive of the image, with the C library: some builds need its loader."""
+    files = {**program_files("getent"), "/traefik": program}
+    return image_archive([Image(IMAGE, files, config={"Entrypoint": ["/traefik"], "Cmd": []})])
 
 
 class Answers:
@@ -172,8 +165,9 @@ def measure(program: Path) -> dict[str, Any]:
     """Make the cluster and measure."""
     with Lab.up(3) as lab, machines(lab, HOME="/run") as made:
         made.form(managers=1)
+        archive = image_of(program)
         for host in lab.hosts:
-            import_program(host, program.read_bytes())
+            host.load_images(archive)
         first = lab.hosts[0]
         first.exec(["tee", "/run/compose.yaml"], stdin_text=COMPOSE)
         made.dray(first, "up", "-f", "/run/compose.yaml", "--timeout", "60s")
@@ -183,7 +177,7 @@ def measure(program: Path) -> dict[str, Any]:
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("program", type=Path, help="a Traefik, version 3, linked statically")
+    parser.add_argument("program", type=Path, help="a Traefik, version 3")
     given = parser.parse_args()
     version = subprocess.run([given.program, "version"], capture_output=True, text=True, check=True)
     told = {
