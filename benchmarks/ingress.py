@@ -7,8 +7,8 @@ up five nodes of the lab and a client:
 - load: 200 requests a second to two nodes over HTTPS, each on a connection that was used before,
   while the service is replaced, grown and shrunk, another node is drained, and loses power.
   No request is repeated.
-- beside: `wrk` asks the proxy of a node, and by turns a second Caddy there with the same endpoints
-  written into its configuration.
+- beside: `wrk` asks the proxy of a node, and by turns two more there with the same endpoints written
+  into their configuration: one that counts nothing, and one with Caddy's usual log of requests.
 - leader_killed_s: from the end of `dray up` until all nodes show the certificate of another name,
   while the scheduler that has ordered it is killed.
 - follow_s: from the start of a new container until it has answered through all five proxies.
@@ -259,32 +259,24 @@ def follow_s(cluster: Cluster, client: Host) -> dict[str, float]:
 
 
 def beside(cluster: Cluster, client: Host, folder: Path) -> dict[str, Any]:
-    """Return what `wrk` measures of a node's proxy, and of one that is configured by hand."""
+    """Return what `wrk` measures of a node's proxy, and of two that are configured by hand."""
     host = cluster.lab.hosts[0]
     own = json.loads(host.outside_path("/run/dray/ingress/caddy.json").read_text())
-    tasks = cluster.tasks("shop", "web")
-    upstreams = [{"dial": f"{task['address']}:80"} for task in tasks if task["address"]]
-    server = {
-        "listen": [":8443"],
-        "routes": [{"handle": [{"handler": "reverse_proxy", "upstreams": upstreams}]}],
-        "tls_connection_policies": [{}],
-        "automatic_https": {"disable": True},
-    }
-    apps = {"http": {"servers": {"by_hand": server}}, "tls": own["apps"]["tls"]}
-    logging = {"logs": {"default": {"level": "WARN"}}}
-    by_hand = {"admin": {"disabled": True}, "logging": logging, "apps": apps}
-    (folder / "hand.json").write_text(json.dumps(by_hand))
+    addresses = [task["address"] for task in cluster.tasks("shop", "web") if task["address"]]
+    ports = {"dray": 443, "by_hand": 8443, "by_hand_with_log": 8444}
     client.exec(["sh", "-c", f"echo {host.address} {NAME} >>/etc/hosts"])
-    process = host.popen(["caddy", "run", "--config", str(folder / "hand.json")], stderr=-3)
-    runs: dict[str, list[tuple[float, float]]] = {"dray": [], "by_hand": []}
-    try:
+    runs: dict[str, list[tuple[float, float]]] = {kind: [] for kind in ports}
+    with contextlib.ExitStack() as stack:
+        for kind, log in (("by_hand", ""), ("by_hand_with_log", "/run/by-hand.log")):
+            file = folder / f"{kind}.json"
+            file.write_text(json.dumps(_by_hand(ports[kind], addresses, own["apps"]["tls"], log)))
+            process = host.popen(["caddy", "run", "--config", str(file)], stderr=-3)
+            stack.callback(process.wait)
+            stack.callback(process.kill)
         time.sleep(1.0)
         for _ in range(TURNS):
-            for kind, port in (("dray", 443), ("by_hand", 8443)):
+            for kind, port in ports.items():
                 runs[kind].append(_wrk(client, f"https://{NAME}:{port}/"))
-    finally:
-        process.kill()
-        process.wait()
     return {
         kind: {
             "per_s": round(statistics.median(per_s for per_s, _ in found)),
@@ -292,6 +284,24 @@ def beside(cluster: Cluster, client: Host, folder: Path) -> dict[str, Any]:
         }
         for kind, found in runs.items()
     }
+
+
+def _by_hand(port: int, addresses: Sequence[str], tls: object, log: str) -> dict[str, Any]:
+    """Return the least configuration of a proxy; with `log`, one that writes requests there."""
+    upstreams = [{"dial": f"{address}:80"} for address in addresses]
+    server: dict[str, Any] = {
+        "listen": [f":{port}"],
+        "routes": [{"handle": [{"handler": "reverse_proxy", "upstreams": upstreams}]}],
+        "tls_connection_policies": [{}],
+        "automatic_https": {"disable": True},
+    }
+    logs: dict[str, Any] = {"default": {"level": "WARN"}}
+    if log:
+        server["logs"] = {}
+        writer = {"output": "file", "filename": log, "roll_size_mb": 1, "roll_gzip": False}
+        logs["requests"] = {"include": ["http.log.access"], "writer": {**writer, "roll_keep": 1}}
+    apps = {"http": {"servers": {"by_hand": server}}, "tls": tls}
+    return {"admin": {"disabled": True}, "logging": {"logs": logs}, "apps": apps}
 
 
 def _wrk(client: Host, url: str) -> tuple[float, float]:
