@@ -7,8 +7,8 @@ up five nodes of the lab and a client:
 - load: 200 requests a second to two nodes over HTTPS, each on a connection that was used before,
   while the service is replaced, grown and shrunk, another node is drained, and loses power.
   No request is repeated.
-- beside: `wrk` asks the proxy of a node, and by turns two more there with the same endpoints written
-  into their configuration: one that counts nothing, and one with Caddy's usual log of requests.
+- beside: `wrk` asks the proxy of a node, and by turns two more there with the same endpoints in
+  their configuration: one that counts nothing, and one with Caddy's usual log of requests.
 - leader_killed_s: from the end of `dray up` until all nodes show the certificate of another name,
   while the scheduler that has ordered it is killed.
 - follow_s: from the start of a new container until it has answered through all five proxies.

@@ -78,9 +78,9 @@ QUIET_S: Final = 10.0  # without a failure: it has followed
 
 
 def image_of(program: Path) -> bytes:
-    """Return an archive of the image, with the C library: some builds need its loader."""
-    files = {**program_files("getent"), "/traefik": program}
-    return image_archive([Image(IMAGE, files, config={"Entrypoint": ["/traefik"], "Cmd": []})])
+    """Return an archive of the image."""
+    config = {"Entrypoint": [f"/bin/{program.name}"], "Cmd": []}
+    return image_archive([Image(IMAGE, program_files(str(program.absolute())), config)])
 
 
 class Answers:

@@ -126,9 +126,10 @@ def program_files(name: str) -> dict[str, Path]:
     found = shutil.which(name, path=program_path())
     if found is None:
         raise LabUnavailable(f"{name} is missing: install the package {name}")
-    needed = subprocess.run(["ldd", found], capture_output=True, text=True, check=False).stdout
-    paths = [word for word in needed.split() if word.startswith("/")]
-    return {f"/bin/{name}": Path(found), **{path: Path(path) for path in paths}}
+    # With those of the shell: `ldd` names no loader for programs in Go that need nothing else.
+    needed = subprocess.run(["ldd", found, "/bin/sh"], capture_output=True, text=True, check=False)
+    paths = [word for word in needed.stdout.split() if word[0] == "/" and word[-1] != ":"]
+    return {f"/bin/{Path(name).name}": Path(found), **{path: Path(path) for path in paths}}
 
 
 def _busybox_layer(program: bytes) -> bytes:
