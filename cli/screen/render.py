@@ -68,7 +68,7 @@ def show_plain(value: object, output_format: OutputFormat, stream: TextIO) -> No
 def write_table(table: Table, stream: TextIO, width: int | None, *, is_bold: bool = False) -> None:
     """Write a table: what is too long is folded, never cut.
 
-    Only folding is left to rich: its import costs as much as that of gRPC, and 2,000 rows a second.
+    Only folding is left to rich, which takes as long to import as gRPC, and 1 s for 2,000 rows.
 
     Args:
         table: What to write.
@@ -87,7 +87,7 @@ def write_table(table: Table, stream: TextIO, width: int | None, *, is_bold: boo
 
 def _width(terminal: TextIO, said: str) -> int:
     """Return the columns of a terminal, unless a number of them is said."""
-    if said.isascii() and said.isdigit() and 0 < int(said[:9]) <= PIPE_WIDTH:
+    if said.isascii() and said.isdigit() and len(said) < len(str(PIPE_WIDTH)) and int(said):
         return int(said)
     try:
         return os.get_terminal_size(terminal.fileno()).columns or _WIDTH_DEFAULT

@@ -37,7 +37,7 @@ CHECKOUT: Final = Path(__file__).resolve().parents[2]
 SUITES: Final[tuple[str, ...]] = ("bookworm", "trixie", "sid")
 PACKAGES: Final = (
     *("conntrack", "docker.io", "etcd-client", "etcd-server", "iproute2", "iptables", "kmod"),
-    *("libstdc++6", "mount", "netbase", "nftables", "procps", "python3", "ufw"),
+    *("libstdc++6", "mount", "netbase", "nftables", "procps", "python3", "tmux", "ufw"),
 )
 FORMAT: Final = "3"  # part of the key: raise it when what is made below changes
 AGE_MAX_S: Final = 30 * 86_400  # then the release has moved on, and its root is recreated
