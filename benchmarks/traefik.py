@@ -77,7 +77,7 @@ LIMIT_S: Final = 60.0
 QUIET_S: Final = 10.0  # without a failure: it has followed
 
 
-def image_of(program: Path) -> bytes:
+def image_of(program: Path) -> Path:
     """Return an archive of the image."""
     config = {"Entrypoint": [f"/bin/{program.name}"], "Cmd": []}
     return image_archive([Image(IMAGE, program_files(str(program.absolute())), config)])
