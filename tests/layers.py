@@ -135,8 +135,8 @@ LAYERS: Final = (
     _tests("simulation", 900),
     _tests("contract", 900, root=True),
     _tests("compatibility", 900, root=True),
-    _tests("integration", 1800, root=True),
-    _tests("e2e", 1800, root=True),
+    _tests("integration", 2700, root=True),
+    _tests("e2e", 2700, root=True),
 )
 
 

@@ -298,7 +298,7 @@ async def test_archives_are_copied_both_ways(asked: int) -> None:
         (_, into), (_, out_of) = relays.opened
         assert into.copy_to == out_of.copy_from == replace(options, target=TaskTarget(task_id(1)))
         for both in (VolumeTarget("n1", "data"), VolumeTarget("n1", "data", "bank")):
-            with pytest.raises(InvalidRequest, match="container or of a volume"):
+            with pytest.raises(InvalidRequest, match="a container or a volume"):
                 await client.copy_to_task(replace(options, volume=both), pieces(b"x"))
         elsewhere = replace(options, target=TaskTarget(task_id(1), "bank"))
         with pytest.raises(NotFound, match="no task"):
