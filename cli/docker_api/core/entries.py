@@ -107,7 +107,7 @@ def parse_filters(text: str) -> Filters:
         return {}
     try:
         found = json.loads(text)
-    except ValueError:
+    except (ValueError, RecursionError):
         found = None
     if not isinstance(found, dict) or not all(map(_is_values, found.values())):
         raise InvalidRequest(f"invalid filter {text[:_SHOWN_MAX]!r}")

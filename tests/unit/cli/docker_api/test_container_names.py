@@ -61,6 +61,7 @@ def test_the_rest_of_the_query_stays() -> None:
     [
         "/containers/json",
         "/containers/json?filters={",
+        pytest.param("/containers/json?filters=" + "[" * 50_000, id="nested too deep"),
         '/containers/json?filters={"name":["(a_b)+"]}',
         '/images/json?filters={"name":["a_b"]}',
     ],
