@@ -9,17 +9,18 @@ from __future__ import annotations
 import ipaddress
 import re
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Final
 
-__all__ = ["DELETE", "DUMP", "IPV4", "FlowFilter", "messages"]
+from dray.node.network.core.netlink import aligned, messages
+
+__all__ = ["DELETE", "DUMP", "IPV4", "FlowFilter"]
 
 DUMP: Final = 0x101  # types of messages
 DELETE: Final = 0x102
 IPV4: Final = bytes((2, 0, 0, 0))
 """How the body of each message begins."""
 
-_HEADER: Final = struct.Struct("=IHHII")  # length, type, flags, sequence number, port
 _ATTRIBUTE: Final = struct.Struct("=HH")  # length, type
 _TYPE_BITS: Final = 0x3FFF
 _ORIGINAL, _REPLY, _ID, _ZONE = 1, 2, 12, 18  # attributes of a connection
@@ -64,21 +65,12 @@ class FlowFilter:
         )
 
 
-def messages(data: bytes) -> Iterator[tuple[int, int, bytes]]:
-    """Yield type, sequence number and body of the netlink messages in a datagram."""
-    at = 0
-    while at + _HEADER.size <= len(data):
-        length, kind, _, sequence, _ = _HEADER.unpack_from(data, at)
-        yield kind, sequence, data[at + _HEADER.size : at + length]
-        at += _aligned(max(length, _HEADER.size))
-
-
 def _attributes(data: bytes) -> dict[int, bytes]:
     """Return attributes by type, each with its header and padding."""
     found, at = {}, 0
     while at + _ATTRIBUTE.size <= len(data):
         length, kind = _ATTRIBUTE.unpack_from(data, at)
-        end = at + _aligned(max(length, _ATTRIBUTE.size))
+        end = at + aligned(max(length, _ATTRIBUTE.size))
         found[kind & _TYPE_BITS], at = data[at:end], end
     return found
 
@@ -90,7 +82,3 @@ def _value(attributes: dict[int, bytes], first: int, *below: int) -> bytes:
         return b""
     value = whole[_ATTRIBUTE.size : _ATTRIBUTE.unpack_from(whole)[0]]
     return _value(_attributes(value), *below) if below else value
-
-
-def _aligned(length: int) -> int:
-    return (length + 3) & ~3

@@ -9,12 +9,12 @@ from __future__ import annotations
 import errno
 import os
 import socket
-import struct
 from collections.abc import Iterator, Sequence
 from typing import Final
 
 from dray.errors import Unavailable
-from dray.node.network.core.tracked_flows import DELETE, DUMP, IPV4, FlowFilter, messages
+from dray.node.network.core.netlink import ACK, error_number, messages, request
+from dray.node.network.core.tracked_flows import DELETE, DUMP, IPV4, FlowFilter
 
 __all__ = ["delete_flows"]
 
@@ -23,10 +23,8 @@ AT_ONCE_MAX: Final = 64  # deletions; the socket's buffer has room for an error 
 
 # linux/netlink.h
 _NETLINK_NETFILTER: Final = 12
-_REQUEST, _ACK, _ALL = 1, 4, 0x300
+_ALL: Final = 0x300  # the flags of a dump
 _ERROR, _DONE = 2, 3
-_HEADER: Final = struct.Struct("=IHHII")  # length, type, flags, sequence number, port
-_STATUS: Final = struct.Struct("=i")
 _PART_BYTES_MAX: Final = 65_536  # the kernel sends at most half of that
 
 
@@ -51,7 +49,7 @@ def delete_flows(wanted: FlowFilter) -> int:
 
 
 def _dump(kernel: socket.socket) -> Iterator[bytes]:
-    kernel.send(_message(DUMP, _ALL, 0, IPV4))
+    kernel.send(request(DUMP, _ALL, 0, IPV4))
     while True:
         part = kernel.recv(_PART_BYTES_MAX)
         yield part
@@ -66,7 +64,7 @@ def _delete(kernel: socket.socket, bodies: Sequence[bytes]) -> None:
     last = len(bodies)
     kernel.send(
         b"".join(
-            _message(DELETE, _ACK if number == last else 0, number, body)
+            request(DELETE, ACK if number == last else 0, number, body)
             for number, body in enumerate(bodies, 1)
         )
     )
@@ -77,12 +75,8 @@ def _delete(kernel: socket.socket, bodies: Sequence[bytes]) -> None:
                 return
 
 
-def _message(kind: int, flags: int, number: int, body: bytes) -> bytes:
-    return _HEADER.pack(_HEADER.size + len(body), kind, _REQUEST | flags, number, 0) + body
-
-
 def _check(answer: bytes) -> None:
     """Raise the kernel's error, unless it says that a connection has ended meanwhile."""
-    number = -_STATUS.unpack_from(answer)[0]
+    number = error_number(answer)
     if number not in (0, errno.ENOENT):
         raise OSError(number, os.strerror(number))

@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-import struct
 from collections.abc import Callable
 from types import TracebackType
 from typing import Final, Self
 
+from dray.node.network.core.netlink import HEADER
 from dray.node.network.linux.nft import NETLINK_NETFILTER
 
 __all__ = ["NetworkChanges"]
@@ -30,7 +30,6 @@ _GROUPS: Final = (
     (socket.NETLINK_ROUTE, _RTNLGRP_IPV4_ROUTE),
     (NETLINK_NETFILTER, _NFNLGRP_NFTABLES),
 )
-_HEADER: Final = struct.Struct("=IHHII")  # of a netlink message; the last one is the port
 _MESSAGE_BYTES_MAX: Final = 65_536
 _READS_MAX: Final = 64  # messages in one turn of the event loop
 
@@ -97,7 +96,7 @@ class NetworkChanges:
 
     def _is_known(self, opened: socket.socket, message: bytes) -> bool:
         """Return whether the changes of a message are the daemon's own."""
-        if opened.proto != NETLINK_NETFILTER or len(message) < _HEADER.size:
+        if opened.proto != NETLINK_NETFILTER or len(message) < HEADER.size:
             return False
-        *_, port = _HEADER.unpack_from(message)
+        *_, port = HEADER.unpack_from(message)
         return self._is_own(port)

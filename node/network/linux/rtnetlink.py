@@ -5,9 +5,9 @@ from __future__ import annotations
 import errno
 import os
 import socket
-import struct
 from typing import Final
 
+from dray.node.network.core.netlink import ACK, HEADER, error_number, request
 from dray.node.network.core.table.ruleset import BRIDGE
 
 __all__ = ["GONE", "bridge_ports", "change", "interface_index", "rtnetlink_socket"]
@@ -16,10 +16,6 @@ ANSWER_WITHIN_S: Final = 30.0  # the kernel makes one change of the network afte
 GONE: Final = (errno.ENODEV, errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP)
 """Errors of changes to an interface that has gone or has left its bridge."""
 
-# linux/netlink.h
-_REQUEST_AND_ACK: Final = 1 | 4
-_HEADER: Final = struct.Struct("=IHHII")  # length, type, flags, sequence number, port
-_ERROR: Final = struct.Struct("=i")
 _ANSWER_BYTES_MAX: Final = 4_096
 
 
@@ -36,9 +32,8 @@ def change(opened: socket.socket, message_type: int, body: bytes) -> int:
     Raises:
         OSError: The kernel does not answer.
     """
-    length = _HEADER.size + len(body)
-    opened.send(_HEADER.pack(length, message_type, _REQUEST_AND_ACK, 1, 0) + body)
-    return -int(_ERROR.unpack_from(opened.recv(_ANSWER_BYTES_MAX), _HEADER.size)[0])
+    opened.send(request(message_type, ACK, 1, body))
+    return error_number(opened.recv(_ANSWER_BYTES_MAX)[HEADER.size :])
 
 
 def bridge_ports() -> frozenset[str]:

@@ -1,0 +1,39 @@
+"""Frames the messages of netlink, as linux/netlink.h has them."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from typing import Final
+
+__all__ = ["ACK", "HEADER", "aligned", "error_number", "messages", "request"]
+
+HEADER: Final = struct.Struct("=IHHII")  # length, type, flags, sequence number, port
+ACK: Final = 4  # a flag: the kernel answers also if all is well
+
+_REQUEST: Final = 1
+_STATUS: Final = struct.Struct("=i")
+
+
+def request(kind: int, flags: int, number: int, body: bytes) -> bytes:
+    """Return a message to the kernel, with a sequence number."""
+    return HEADER.pack(HEADER.size + len(body), kind, _REQUEST | flags, number, 0) + body
+
+
+def messages(data: bytes) -> Iterator[tuple[int, int, bytes]]:
+    """Yield type, sequence number and body of the messages in a datagram."""
+    at = 0
+    while at + HEADER.size <= len(data):
+        length, kind, _, sequence, _ = HEADER.unpack_from(data, at)
+        yield kind, sequence, data[at + HEADER.size : at + length]
+        at += aligned(max(length, HEADER.size))
+
+
+def error_number(answer: bytes) -> int:
+    """Return what the body of an acknowledgement, or of the end of a dump, says; 0: all is well."""
+    return -int(_STATUS.unpack_from(answer)[0])
+
+
+def aligned(length: int) -> int:
+    """Return the length of a message or attribute with its padding."""
+    return (length + 3) & ~3
