@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import random
 import socket
 from collections.abc import AsyncIterator
@@ -98,6 +99,26 @@ async def test_a_connection_that_is_accepted_while_the_driver_closes_is_ended(st
         async with asyncio.timeout(LIMIT_S):
             with contextlib.suppress(ConnectionResetError):  # it was still in the kernel's queue
                 assert await asyncio.get_running_loop().sock_recv(peer, 1) == b""
+
+
+async def test_accepting_goes_on_after_the_kernel_has_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Out of files, the driver pauses instead of spinning; the connection waits in the queue."""
+    accept, refusals = socket.socket.accept, [OSError(errno.EMFILE, "too many open files")]
+
+    def refuses_once(listening: socket.socket) -> object:
+        if refusals:
+            raise refusals.pop()
+        return accept(listening)
+
+    monkeypatch.setattr(socket.socket, "accept", refuses_once)
+    node = Node("a", (), ())
+    try:
+        await sockets.probe(node.address, b"junk", LIMIT_S)
+        assert (refusals, node.driver.traffic.accepted) == ([], 1)
+    finally:
+        await node.driver.close()
 
 
 async def test_large_facts_are_pulled_by_tcp() -> None:

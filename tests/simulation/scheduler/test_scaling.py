@@ -56,14 +56,21 @@ class _Scaled:
             self.world.at(self.world.now_s() + 2.0, scheduler.start)
 
 
-@pytest.mark.parametrize("number", [0, 12, 91])
+@pytest.mark.parametrize("number", range(2))
+def test_one_step_for_each_change_of_the_load(number: int) -> None:
+    """Where no look falls into a rise and no third leader comes: not a change more, and in time."""
+    assert scaled_world(number, is_exact=True).broken == []
+
+
+@pytest.mark.parametrize("number", [12, 91])
 def test_replicas_follow_the_load(number: int) -> None:
     """Up at once, down after five minutes; never back and forth, whoever leads."""
     assert scaled_world(number).broken == []
 
 
-def scaled_world(seed: int) -> SchedulerWorld:
+def scaled_world(seed: int, *, is_exact: bool = False) -> SchedulerWorld:
     """Run the world of a seed under a load that rises and falls, and assert that it follows."""
+    grown_s, shrunk_s = (FOLLOWED_S, FOLLOWED_S) if is_exact else (GROWN_S, 2 * SHRINK_AFTER_S)
 
     async def main(loop: VirtualLoop) -> SchedulerWorld:
         scaled = _Scaled(seed, loop)
@@ -75,15 +82,16 @@ def scaled_world(seed: int) -> SchedulerWorld:
         for scheduler in world.schedulers:
             scheduler.way.conflict_rate = scheduler.way.fault_rate = 0.1
         assert await scaled.under(200, FOLLOWED_S) == 2
-        assert await scaled.reaches(600, 5, GROWN_S)
+        assert await scaled.reaches(600, 5, grown_s)
         scaled.kill_leader()
         assert await scaled.under(600, FOLLOWED_S) == 5
-        assert await scaled.reaches(2_000, 8, GROWN_S)
+        assert await scaled.reaches(2_000, 8, grown_s)
         scaled.kill_leader()
         assert await scaled.under(200, SHRINK_AFTER_S) == 8
         # Each leader that faults of the store depose begins the five minutes again.
-        assert await scaled.reaches(200, 2, 2 * SHRINK_AFTER_S)
+        assert await scaled.reaches(200, 2, shrunk_s)
         assert await scaled.under(200, FOLLOWED_S) == 2
+        assert not is_exact or scaled.decided == [2, 5, 8, 2]
         top = scaled.decided.index(8)
         assert scaled.decided[: top + 1] == sorted(scaled.decided[: top + 1])
         assert scaled.decided[top:] == sorted(scaled.decided[top:], reverse=True)
