@@ -26,6 +26,16 @@ class _Scaled:
         self.world.loads["web"] = 50
         self.decided = [2]
 
+    def begin(self) -> None:
+        """Start the world, with faults at the store, and ask for the service."""
+        world = self.world
+        world.begin()
+        scaled_by_load = ServiceExtensions(autoscale=BOUNDS)
+        task = a_service(reservations=reserving(0.25)).task
+        world.apply("web", 2, task=task, dray=scaled_by_load)
+        for scheduler in world.schedulers:
+            scheduler.way.conflict_rate = scheduler.way.fault_rate = 0.1
+
     async def under(self, load: int, duration_s: float) -> int:
         """Let a load last for a time, with faults at the store; return the replicas at its end."""
         world = self.world
@@ -58,8 +68,25 @@ class _Scaled:
 
 @pytest.mark.parametrize("number", range(2))
 def test_one_step_for_each_change_of_the_load(number: int) -> None:
-    """Where no look falls into a rise and no third leader comes: not a change more, and in time."""
-    assert scaled_world(number, is_exact=True).broken == []
+    """Where no look falls into a rise and no third leader comes: not a change more, in time."""
+
+    async def main(loop: VirtualLoop) -> None:
+        scaled = _Scaled(number, loop)
+        scaled.begin()
+        assert await scaled.under(200, FOLLOWED_S) == 2
+        assert await scaled.under(600, FOLLOWED_S) == 5
+        scaled.kill_leader()
+        assert await scaled.under(600, FOLLOWED_S) == 5
+        assert await scaled.under(2_000, FOLLOWED_S) == 8
+        scaled.kill_leader()
+        assert await scaled.under(200, SHRINK_AFTER_S) == 8
+        assert await scaled.under(200, FOLLOWED_S) == 2
+        assert scaled.decided == [2, 5, 8, 2]
+        assert not scaled.world.checker.not_as_asked()
+        scaled.world.end()
+        assert scaled.world.broken == []
+
+    run_virtual(main)
 
 
 @pytest.mark.parametrize("number", [12, 91])
@@ -68,30 +95,23 @@ def test_replicas_follow_the_load(number: int) -> None:
     assert scaled_world(number).broken == []
 
 
-def scaled_world(seed: int, *, is_exact: bool = False) -> SchedulerWorld:
+def scaled_world(seed: int) -> SchedulerWorld:
     """Run the world of a seed under a load that rises and falls, and assert that it follows."""
-    grown_s, shrunk_s = (FOLLOWED_S, FOLLOWED_S) if is_exact else (GROWN_S, 2 * SHRINK_AFTER_S)
 
     async def main(loop: VirtualLoop) -> SchedulerWorld:
         scaled = _Scaled(seed, loop)
         world = scaled.world
-        world.begin()
-        scaled_by_load = ServiceExtensions(autoscale=BOUNDS)
-        task = a_service(reservations=reserving(0.25)).task
-        world.apply("web", 2, task=task, dray=scaled_by_load)
-        for scheduler in world.schedulers:
-            scheduler.way.conflict_rate = scheduler.way.fault_rate = 0.1
+        scaled.begin()
         assert await scaled.under(200, FOLLOWED_S) == 2
-        assert await scaled.reaches(600, 5, grown_s)
+        assert await scaled.reaches(600, 5, GROWN_S)
         scaled.kill_leader()
         assert await scaled.under(600, FOLLOWED_S) == 5
-        assert await scaled.reaches(2_000, 8, grown_s)
+        assert await scaled.reaches(2_000, 8, GROWN_S)
         scaled.kill_leader()
         assert await scaled.under(200, SHRINK_AFTER_S) == 8
         # Each leader that faults of the store depose begins the five minutes again.
-        assert await scaled.reaches(200, 2, shrunk_s)
+        assert await scaled.reaches(200, 2, 2 * SHRINK_AFTER_S)
         assert await scaled.under(200, FOLLOWED_S) == 2
-        assert not is_exact or scaled.decided == [2, 5, 8, 2]
         top = scaled.decided.index(8)
         assert scaled.decided[: top + 1] == sorted(scaled.decided[: top + 1])
         assert scaled.decided[top:] == sorted(scaled.decided[top:], reverse=True)

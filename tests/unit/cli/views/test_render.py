@@ -8,8 +8,9 @@ from dataclasses import dataclass
 
 import pytest
 import yaml
+from rich.console import Console
 
-from dray.cli.screen.render import show, write_table
+from dray.cli.screen.render import PIPE_WIDTH, grid, show, write_table
 from dray.cli.settings import OutputFormat
 from dray.cli.views.installation import ComponentVersion, VersionsView
 from dray.cli.views.tables import Table
@@ -46,6 +47,56 @@ def _shown(table: Table, width: int) -> list[str]:
 
 def test_a_table_has_headings_and_rows() -> None:
     """Columns are aligned, and text that looks like markup is shown as it is."""
+    lines = [line.rstrip() for line in _shown(_VIEW.table(), 100)]
+    assert lines == [
+        "COMPONENT            VERSION  PYTHON  PLATFORM",
+        "client               0.1.0    3.11.2  linux/x86_64",
+        "scheduler n1 [bold]  0.1.0    3.13.0  linux/aarch64",
+    ]
+
+
+def test_a_narrow_terminal_has_notes_below_their_rows() -> None:
+    """Columns that matter less go first; whoever needs them has a wider window, or JSON."""
+    rows = (("web.1", "n1", "registry.example/web:1", "no node has\n8 GiB free"), ("db.1",) * 4)
+    table = Table(("SLOT", "NODE", "IMAGE", "REASON"), rows, has_notes=True, optional=("IMAGE",))
+    wide = _shown(table, 40)
+    assert wide[0].split() == ["SLOT", "NODE", "IMAGE"]
+    assert wide[2] == "    no node has 8 GiB free"
+    assert [line.rstrip() for line in _shown(table, 20)] == [
+        *("SLOT   NODE", "web.1  n1", "    no node has 8", "    GiB free", "db.1   db.1"),
+        "    db.1",
+    ]
+    assert max(map(len, _shown(table, 8))) <= 8
+
+
+@pytest.mark.parametrize("width", [10, 20, 33, 47])
+def test_a_narrow_terminal_folds_and_loses_nothing(width: int) -> None:
+    """What does not fit is folded into further lines: no line is too long, no text is cut."""
+    table = Table(("NAME", "WHY"), (("shop_web.1", "no node has 512MiB free"),))
+    lines = _shown(table, width)
+    assert max(map(len, lines)) <= width
+    together = "".join(lines).replace(" ", "")
+    assert sorted(together) == sorted("NAMEWHYshop_web.1nonodehas512MiBfree")
+
+
+def test_a_pipe_gets_whole_lines() -> None:
+    """What is not a terminal is never folded, however long a row is."""
+    stream = io.StringIO()
+    long = VersionsView((ComponentVersion("x" * 500, "1", "2", "3"),))
+    show(long, OutputFormat.TABLE, stream)
+    assert len(stream.getvalue().splitlines()) == 2
+
+
+@pytest.mark.parametrize(
+    "cells", [("web", ""), ("schlüssel: 店", "x"), ("[bold]\x1b", "bell\x07"), ("two\nlines", "\t")]
+)
+def test_a_pipe_gets_what_rich_would_draw(cells: tuple[str, str]) -> None:
+    """Without rich, the same characters come out as with it."""
+    table = Table(("NAME", "WHY"), (cells, ("a", "b")))
+    stream = io.StringIO()
+    show(_Shown(table), OutputFormat.TABLE, stream)
+    drawn = io.StringIO()
+    Console(file=drawn, width=PIPE_WIDTH, color_system=None).print(grid(table))
     # Rich gives no width to control characters, which shifts its columns.
     plain = str.split if "\x1b" in cells[0] else str.rstrip
     ours, its = (list(map(plain, each.getvalue().splitlines())) for each in (stream, drawn))
