@@ -167,7 +167,7 @@ def credentials(header: str, image: str) -> dict[str, bytes]:
     try:
         told = json.loads(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
         name, password = told.get("username") or "", told.get("password") or ""
-    except (ValueError, AttributeError) as error:
+    except (ValueError, AttributeError, RecursionError) as error:
         raise InvalidRequest("X-Registry-Auth is not the base 64 of a JSON object") from error
     entry = {key: str(told[key]) for key in _TOKENS if told.get(key)}
     if name:

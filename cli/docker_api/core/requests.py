@@ -37,7 +37,7 @@ def json_of(body: bytes) -> Json:
     """
     try:
         found = json.loads(body, object_pairs_hook=Fields)
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise InvalidRequest(f"the request is not JSON: {error}") from error
     return _checked(found, "the request", dict)
 
