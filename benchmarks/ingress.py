@@ -244,7 +244,7 @@ def follow_s(cluster: Cluster, client: Host) -> dict[str, float]:
             cluster.dray("restart", "-p", "follow", "web")
             time.sleep(1.0)
             for host in nodes:
-                for each in host.docker.containers.list(filters={"label": "dray.project=follow"}):
+                for each in host.containers("dray.project=follow"):
                     started_unix_s[each.attrs["Config"]["Hostname"]] = started_ns(each.attrs) / 1e9
     finally:
         watcher.kill()

@@ -117,7 +117,7 @@ class Scene:
         for host in self.lab.hosts:
             for name in (service, f"{stack.name}_{service}"):
                 labels = [f"{project}={stack.name}", f"{label}={name}"]
-                if there := host.docker.containers.list(filters={"label": labels}):
+                if there := host.containers(*labels):
                     return there[0]
         return None
 

@@ -125,7 +125,7 @@ class Bench:
         """Return the running replica of a host."""
 
         def find() -> Any:
-            found = host.docker.containers.list(filters={"label": "dray.service=web"})
+            found = host.containers("dray.service=web")
             return found[0] if found else None
 
         return wait_for(find, f"a replica runs on {host.name}", deadline_s=LIMIT_S)
@@ -290,7 +290,7 @@ def _other_address(host: Host, held: str) -> str:
 def all_dark(bench: Bench, etcd: EtcdCluster, runs: int) -> dict[str, Any]:
     """Kill all that decides, and measure until the end."""
     asker = bench.hosts[1]  # as the Compose file says
-    [client] = asker.docker.containers.list(filters={"label": "dray.service=client"})
+    [client] = asker.containers("dray.service=client")
     for process in bench.cluster.schedulers.values():
         process.kill()
     etcd.kill(0)

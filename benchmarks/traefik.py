@@ -113,7 +113,7 @@ def containers(hosts: Sequence[Host]) -> dict[str, tuple[float, Any]]:
     """Return when the containers of the service started, by their host names."""
     found = {}
     for host in hosts:
-        for each in host.docker.containers.list(filters={"label": "dray.service=web"}):
+        for each in host.containers("dray.service=web"):
             started = datetime.fromisoformat(each.attrs["State"]["StartedAt"][:26] + "+00:00")
             found[each.attrs["Config"]["Hostname"]] = (started.timestamp(), each)
     return found

@@ -77,7 +77,7 @@ def _node(cluster: Cluster, index: int) -> dict[str, Any]:
     containers = [
         {name: each.attrs[name] for name in wanted}
         | {"Config": {"Labels": each.attrs["Config"]["Labels"]}}
-        for each in host.docker.containers.list(all=True)
+        for each in host.containers(with_ended=True)
     ]
     return {"files": files, "containers": containers}
 

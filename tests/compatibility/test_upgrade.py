@@ -155,7 +155,7 @@ def _running(lab: Lab) -> dict[str, str]:
     return {
         str(each.id): each.attrs["State"]["StartedAt"]
         for host in lab.hosts
-        for each in host.docker.containers.list()
+        for each in host.containers()
     }
 
 

@@ -150,7 +150,7 @@ class Demo:
         victim = self.tasks("web")[0]
         self.say(f"a container dies: web.{victim['slot']} is killed behind dray's back")
         label = f"dray.task-id={victim['task_id']}"
-        found = self._host.docker.containers.list(filters={"label": label})
+        found = self._host.containers(label)
         _expect(len(found) == 1, f"{len(found)} containers have the label {label}")
         found[0].kill()
         began_s = time.monotonic()
@@ -179,7 +179,7 @@ class Demo:
         self.say("and down again")
         self.dray("down", "-p", "demo")
         # A node removes a container a moment after it has told that its task has ended.
-        list_all = partial(self._host.docker.containers.list, all=True)
+        list_all = partial(self._host.containers, with_ended=True)
         wait_for(lambda: not list_all(), "no container is left", deadline_s=STEP_LIMIT_S)
 
     def _ends_of_logs(self) -> str:

@@ -126,3 +126,14 @@ def test_lock_is_hashed() -> None:
     bare = [block.split()[0] for block in blocks if "==" in block and "--hash=" not in block]
     assert len(blocks) > 1
     assert not bare, bare
+
+
+def test_a_host_of_the_lab_lists_its_containers_itself() -> None:
+    """The SDK's own list fails when a container is removed meanwhile."""
+    raw = ".".join(("docker", "containers", "list"))
+    found = [
+        tree.shown(path, number, "use Host.containers")
+        for path, number, line in lines()
+        if raw in line and "ignore_removed" not in line
+    ]
+    assert not found, tree.report(found)

@@ -96,7 +96,7 @@ def _state(host: Host) -> str:
     if (engine := host.engine_pid()) is None:
         words.append("no engine")
     else:
-        running = len(host.docker.containers.list())
+        running = len(host.containers())
         words.append(f"engine {engine}, {running} container{'' if running == 1 else 's'}")
     cuts = host.lab.record().cuts.of(host.index)
     return ", ".join([*words, *(f"cut {cut}" for cut in cuts)])

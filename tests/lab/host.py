@@ -13,7 +13,7 @@ import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import IO, TYPE_CHECKING
+from typing import IO, TYPE_CHECKING, Any
 
 from tests.lab import engine, network, releases
 from tests.lab.errors import LabError
@@ -35,6 +35,7 @@ from tests.lab.wait import wait_for
 
 if TYPE_CHECKING:
     import docker
+    from docker.models.containers import Container
 
     from tests.lab.lab import Lab
 
@@ -92,6 +93,18 @@ class Host:
         import docker  # half a second: `lab exec` shall not wait for it
 
         return docker.DockerClient(base_url=self.docker_url, timeout=60)
+
+    def containers(
+        self, *labels: str, name: str = "", with_ended: bool = False
+    ) -> "list[Container]":
+        """Return the engine's containers, or those with all `labels` (`key=value`) and `name`.
+
+        The SDK lists them and then inspects each. One that is removed in between is left out.
+        """
+        filters: dict[str, Any] = {
+            key: value for key, value in (("label", list(labels)), ("name", name)) if value
+        }
+        return self.docker.containers.list(all=with_ended, filters=filters, ignore_removed=True)
 
     @property
     def disk(self) -> Path:

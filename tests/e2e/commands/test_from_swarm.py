@@ -83,7 +83,7 @@ def test_a_stack_moves_under_requests(lab_factory: LabFactory, tmp_path: Path) -
 def _check_db(cluster: Cluster, host: Host) -> None:
     (task,) = cluster.tasks("shop", "db")
     assert task["node"] == host.name
-    (db,) = host.docker.containers.list(filters={"label": "dray.service=db"})
+    (db,) = host.containers("dray.service=db")
     assert db.exec_run(["cat", "/data/log"]).output == b"started\n" * 3
     assert db.exec_run(["cat", "/run/secrets/password"]).output == PASSWORD.encode()
 

@@ -56,7 +56,7 @@ def _addresses(cluster: Cluster, node: str) -> set[str]:
 
 
 def _container_ids(host: Host) -> set[str]:
-    return {str(container.id) for container in host.docker.containers.list()}
+    return {str(container.id) for container in host.containers()}
 
 
 def _published(host: Host, lab: Lab) -> str:
@@ -157,12 +157,12 @@ def _starts(host: Host, since_unix_s: int) -> list[Any]:
 def _a_replica(host: Host) -> Any:
     """Return a container of the service on a host; no scheduler is asked."""
     label = "dray.service=web"
-    return host.docker.containers.list(filters={"label": label})[0]
+    return host.containers(label)[0]
 
 
 def _container(host: Host, task: dict[str, Any]) -> Any:
     label = f"dray.task-id={task['task_id']}"
-    [found] = host.docker.containers.list(filters={"label": label})
+    [found] = host.containers(label)
     return found
 
 

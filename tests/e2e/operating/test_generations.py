@@ -92,7 +92,7 @@ def test_three_generations_are_one_cluster(lab_factory: LabFactory, tmp_path: Pa
 
 def _web(host: Host) -> Any:
     """Return the service's container on a host."""
-    [found] = host.docker.containers.list(filters={"label": "dray.service=web"})
+    [found] = host.containers("dray.service=web")
     return found
 
 
@@ -101,8 +101,7 @@ def _is_whole(cluster: Cluster) -> bool:
     tasks = cluster.tasks("shop", "web")
     running = {task["node"]: task["address"] for task in tasks if task["state"] == "running"}
     return len(running) == 3 and all(
-        len(host.docker.containers.list(filters={"label": "dray.service=web"})) == 1
-        for host in cluster.lab.hosts
+        len(host.containers("dray.service=web")) == 1 for host in cluster.lab.hosts
     )
 
 

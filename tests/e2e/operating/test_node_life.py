@@ -52,7 +52,7 @@ services:
 
 def running(*hosts: Host) -> dict[str, str]:
     """Return the containers that run on hosts, with when they started."""
-    found = [each for host in hosts for each in host.docker.containers.list()]
+    found = [each for host in hosts for each in host.containers()]
     return {str(each.id): each.attrs["State"]["StartedAt"] for each in found}
 
 
@@ -216,7 +216,7 @@ def _machine_is_told_to_restart(cluster: Cluster, host: Host, folder: Path) -> N
     places, before = _places(cluster), set(running(host))
     assert before
     _stopped(cluster, host)
-    ended = {each.id: each for each in host.docker.containers.list(all=True)}
+    ended = {each.id: each for each in host.containers(with_ended=True)}
     assert [ended[each].attrs["State"]["ExitCode"] for each in before] == [0] * len(before)
     host.power_off()
     host.boot()

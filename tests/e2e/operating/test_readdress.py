@@ -67,7 +67,7 @@ def _containers(lab: Lab) -> dict[str, tuple[str, str]]:
     """Return the service's container on each host, and since when it has been running."""
     found = {}
     for host in lab.hosts:
-        [web] = host.docker.containers.list(filters={"label": "dray.service=web"})
+        [web] = host.containers("dray.service=web")
         assert web.id is not None
         found[host.name] = (web.id, web.attrs["State"]["StartedAt"])
     return found

@@ -35,9 +35,7 @@ def test_the_other_manager_joins_again(lab_factory: LabFactory) -> None:
         key = "/var/lib/dray/manager/secrets.key"
         made.dray(first, "backup", "/run/cluster.backup", "--key-file", key)
         made.dray(first, "user", "add", "eve", "--role", "viewer")
-        before = {
-            host.name: [each.id for each in host.docker.containers.list()] for host in lab.hosts
-        }
+        before = {host.name: [each.id for each in host.containers()] for host in lab.hosts}
 
         made.end()
         made.dray(first, "restore", "/run/cluster.backup")
@@ -52,9 +50,7 @@ def test_the_other_manager_joins_again(lab_factory: LabFactory) -> None:
         assert _managers(made, lab) == 2
         wait_for(lambda: _are_ready(made, lab), "both machines are ready", deadline_s=60.0)
         assert "eve" not in made.dray(second, "user", "ls", check=False)
-        after = {
-            host.name: [each.id for each in host.docker.containers.list()] for host in lab.hosts
-        }
+        after = {host.name: [each.id for each in host.containers()] for host in lab.hosts}
         assert after == before
 
 

@@ -47,7 +47,7 @@ def set_up(host: Host, etcd: EtcdCluster, schedulers: list[str]) -> None:
 
 def running(host: Host) -> dict[str, str]:
     """Return the containers of a host, and since when each has run."""
-    found = host.docker.containers.list()
+    found = host.containers()
     return {str(each.id): each.attrs["State"]["StartedAt"] for each in found}
 
 

@@ -69,7 +69,7 @@ def test_three_machines_become_a_cluster(lab_factory: LabFactory) -> None:
         tasks = made.json(first, "ps")
         assert {task["node"] for task in tasks} == {host.name for host in lab.hosts}
         for host in lab.hosts:
-            [web] = host.docker.containers.list(filters={"label": "dray.service=web"})
+            [web] = host.containers("dray.service=web")
             assert web.exec_run(["cat", "/run/secrets/password"]).output == SECRET.encode()
 
         _nothing_answers_strangers(lab)

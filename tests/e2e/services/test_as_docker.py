@@ -53,9 +53,7 @@ def test_a_file_of_one_machine(cluster: Cluster) -> None:
 def _container(lab: Lab, service: str) -> tuple[Host, Any]:
     """Return the running container of a service, and where it is."""
     found = [
-        (host, each)
-        for host in lab.hosts
-        for each in host.docker.containers.list(filters={"label": f"dray.service={service}"})
+        (host, each) for host in lab.hosts for each in host.containers(f"dray.service={service}")
     ]
     (container,) = found
     return container

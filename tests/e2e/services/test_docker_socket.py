@@ -82,7 +82,7 @@ def test_a_task_that_mounts_the_socket(lab_factory: LabFactory) -> None:
 def said(host: Host, service: str, *command: str, fails: bool = False) -> str:
     """Return what a command prints in the container of a service."""
     label = f"dray.service={service}"
-    (container,) = host.docker.containers.list(filters={"label": label})
+    (container,) = host.containers(label)
     done: Any = container.exec_run(list(command))
     text: str = done.output.decode()
     assert bool(done.exit_code) is fails, text

@@ -50,7 +50,7 @@ MORE: Final = 20
 
 def told(host: Host) -> Counter[str]:
     """Return what the asking container of a host has said, and how often."""
-    (container,) = host.docker.containers.list(filters={"label": "dray.service=asker"})
+    (container,) = host.containers("dray.service=asker")
     lines: list[str] = container.logs().decode().splitlines()
     return Counter(lines)
 
@@ -82,7 +82,7 @@ def _another_stack(cluster: Cluster) -> None:
     cluster.up(STACK, "--timeout", "60s")
     web = {task["address"] for task in cluster.tasks("shop", "web")}
     for host in cluster.lab.hosts:
-        (guest,) = host.docker.containers.list(filters={"label": "dray.service=guest"})
+        (guest,) = host.containers("dray.service=guest")
         code, said = guest.exec_run(["nslookup", "-type=a", "tasks.shop_web"])
         assert code == 0, said
         assert all(address in str(said) for address in web), said

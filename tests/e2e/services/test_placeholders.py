@@ -39,7 +39,7 @@ def _said(hosts: list[Host]) -> dict[str, str]:
     """Return what the replicas say of themselves, by their node and slot."""
     found: dict[str, str] = {}
     for host in hosts:
-        containers: list[Any] = host.docker.containers.list(filters={"label": "dray.service=db"})
+        containers: list[Any] = host.containers("dray.service=db")
         for each in containers:
             said = each.exec_run(["sh", "-c", SHOW]).output.decode().strip()
             found[said.partition(" ")[0]] = said

@@ -27,9 +27,7 @@ services:
 
 def _containers(hosts: list[Any], service: str) -> list[Any]:
     label = f"dray.service={service}"
-    return [
-        each for host in hosts for each in host.docker.containers.list(filters={"label": label})
-    ]
+    return [each for host in hosts for each in host.containers(label)]
 
 
 def _slow(client: Any) -> str:

@@ -81,7 +81,7 @@ def test_the_package_over_a_running_cluster(lab_factory: LabFactory, tmp_path: P
         host.exec(["tee", "/run/compose.yaml"], stdin_text=COMPOSE)
         dray(host, "init", "--advertise", host.address)
         dray(host, "up", "-f", "/run/compose.yaml", "--timeout", "60s")
-        [container] = host.docker.containers.list(filters={"label": "dray.service=web"})
+        [container] = host.containers("dray.service=web")
         before = pids(host)
         assert set(before) == set(DAEMONS)
 

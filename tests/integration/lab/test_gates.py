@@ -97,7 +97,7 @@ def verdict(lab_factory: LabFactory, tmp_path: Path) -> Iterator[tuple[Verdict, 
             found = bench.test("--layer", "integration", variables={"DOCKER_HOST": host.docker_url})
             yield found, folder
         finally:
-            for container in host.docker.containers.list(all=True, filters={"name": "dray-gate"}):
+            for container in host.containers(name="dray-gate", with_ended=True):
                 container.remove(force=True)
 
 

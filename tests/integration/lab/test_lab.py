@@ -288,6 +288,26 @@ def test_a_paused_container_does_not_hinder_power_loss(lab: Lab) -> None:
     lost.docker.containers.get("frozen").remove(force=True)
 
 
+def test_a_container_that_is_removed_while_they_are_listed_is_left_out(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nodes remove containers at any time, also between the SDK's list and its inspection."""
+    made = [
+        host.docker.containers.create(BUSYBOX.reference, ["true"], labels={"listed": "yes"})
+        for _ in range(2)
+    ]
+    list_them = host.docker.api.containers
+
+    def list_then_remove(**options):
+        listed = list_them(**options)
+        made[0].remove()
+        return listed
+
+    monkeypatch.setattr(host.docker.api, "containers", list_then_remove)
+    assert host.containers("listed=yes", with_ended=True) == made[1:]
+    made[1].remove()
+
+
 def test_containers_outlive_their_engine(host: Host) -> None:
     """A killed, and a stopped, dockerd leaves containers running; the next one has them again."""
     container = host.docker.containers.run(BUSYBOX.reference, ["sleep", "1000"], detach=True)

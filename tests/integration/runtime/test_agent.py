@@ -45,7 +45,7 @@ def rig(host: Host, tmp_path: Path) -> Iterator[Rig]:
         yield rig
     finally:
         host.start_engine()
-        for container in host.docker.containers.list(all=True):
+        for container in host.containers(with_ended=True):
             with contextlib.suppress(docker.errors.NotFound):
                 container.remove(force=True, v=True)
         for volume in host.docker.volumes.list():
@@ -54,13 +54,13 @@ def rig(host: Host, tmp_path: Path) -> Iterator[Rig]:
 
 def on_host(host: Host) -> dict[str, str]:
     """Return the ids and start times of the containers that run on a host, by name."""
-    found = host.docker.containers.list(filters={"label": f"dray.cluster-id={CLUSTER}"})
+    found = host.containers(f"dray.cluster-id={CLUSTER}")
     return {str(each.name): f"{each.id} {each.attrs['State']['StartedAt']}" for each in found}
 
 
 def left_on_host(host: Host) -> int:
     """Return how many containers of the cluster there are, running or not."""
-    return len(host.docker.containers.list(all=True))
+    return len(host.containers(with_ended=True))
 
 
 async def test_a_daemon_that_is_killed_adopts_its_containers(rig: Rig, host: Host) -> None:
