@@ -12,7 +12,15 @@ from typing import Final
 
 from dray.model import ContainerSpec, Mount, MountKind
 
-__all__ = ["ALL_CALLS", "QUESTIONS", "Access", "ClusterSockets", "access_of", "with_cluster"]
+__all__ = [
+    "ALL_CALLS",
+    "QUESTIONS",
+    "Access",
+    "ClusterSockets",
+    "access_of",
+    "reaches_docker",
+    "with_cluster",
+]
 
 ALL_CALLS: Final = "docker.sock"
 QUESTIONS: Final = "docker-questions.sock"
@@ -51,6 +59,11 @@ class ClusterSockets:
     def of(self, mount: Mount) -> str:
         """Return the socket for a mount."""
         return self.questions if mount.read_only else self.all_calls
+
+
+def reaches_docker(container: ContainerSpec) -> bool:
+    """Return whether a container mounts Docker's socket, the cluster's or the engine's own."""
+    return any(_is_socket(each) or _has_socket(each) for each in container.mounts)
 
 
 def access_of(container: ContainerSpec) -> Access | None:

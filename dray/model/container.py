@@ -302,7 +302,7 @@ class ContainerSpec:
         user: "uid[:gid]" or names.
         group_add: Further groups.
         working_dir: Absolute path.
-        hostname: None: the slot's name.
+        hostname: None: the slot's name; the container's id if it mounts Docker's socket.
         domainname: As the file says it.
         labels: Labels of the container.
         annotations: OCI annotations.

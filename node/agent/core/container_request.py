@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
+from dray.docker_sockets import reaches_docker
 from dray.images import registry_of
 from dray.model import (
     NO_EPOCH,
@@ -176,6 +177,8 @@ def container_request(
     slot = work.task.slot
     # Docker refuses a host name where the UTS namespace is another container's or the machine's.
     has_name = network.name.startswith(("container:", "host")) or security.uts_mode == "host"
+    # Programs ask Docker for their own container by their host name: it stays the engine's, the id.
+    keeps_id = reaches_docker(template.container)
     hostname = f"{dns_label(slot.service)}-{slot.slot}"[-63:].lstrip("-")
     return ContainerRequest(
         name=container_name(work),
@@ -189,7 +192,7 @@ def container_request(
         network=network,
         devices=device_requests(template.reservations.devices, work.task.gpu_ids),
         files=files,
-        hostname="" if has_name or template.container.hostname else hostname,
+        hostname="" if has_name or keeps_id or template.container.hostname else hostname,
         environment=string_map(_environment(work)),
         volumes_from=former,
     )

@@ -103,6 +103,14 @@ def test_who_has_the_machines_name_gets_none() -> None:
     assert request.hostname == ""
 
 
+def test_who_mounts_dockers_socket_keeps_the_engines_host_name() -> None:
+    """Dozzle and Portainer's agent ask for the container of that name."""
+    mounts = (Mount(MountKind.BIND, "/var/run/docker.sock", "/var/run/docker.sock"),)
+    for entry in (an_entry(mounts=mounts), an_entry(mounts=mounts, engine_socket=True)):
+        request = container_request(a_work(entry), ContainerNetwork("dray"), mounts=(), shared={})
+        assert request.hostname == ""
+
+
 def test_the_next_attempt_has_the_anonymous_volumes_of_the_last() -> None:
     """New ones in their place would be empty."""
     mounts = (Mount(MountKind.VOLUME, "", "/cache"), Mount(MountKind.VOLUME, "shop_db", "/data"))
