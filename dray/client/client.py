@@ -249,6 +249,11 @@ class Client(StreamCalls, LargeCalls):
         except ResourceExhausted:  # no message holds it
             return await self._get_in_parts(project, with_environment=with_environment)
 
+    async def get_config(self, project: str, config: str) -> views.GetConfigResponse:
+        """Return the content of a config, by its key in the project that has made it."""
+        request = cluster_pb2.GetConfigRequest(project=project, config=config)
+        return await self._ask(request, views.GetConfigResponse)
+
     async def list_projects(self) -> views.ListProjectsResponse:
         """Return all projects by name."""
         request = cluster_pb2.ListProjectsRequest()

@@ -169,6 +169,7 @@ class SyncClient:
     rotate_secrets_key = _waiting(Client.rotate_secrets_key)
     retire_secrets_keys = _waiting(Client.retire_secrets_keys)
     apply_project = _waiting(Client.apply_project)
+    get_config = _waiting(Client.get_config)
     get_project = _waiting(Client.get_project)
     list_projects = _waiting(Client.list_projects)
     remove_project = _waiting(Client.remove_project)

@@ -14,6 +14,7 @@ __all__ = [
     "CanaryStatus",
     "ChangeKind",
     "DiffRevisionsResponse",
+    "GetConfigResponse",
     "GetProjectResponse",
     "GetServiceResponse",
     "ListProjectsResponse",
@@ -292,6 +293,14 @@ class GetProjectResponse:
     header: ResponseHeader = NO_HEADER
     project: Project | None = None
     spec: ProjectSpec | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class GetConfigResponse:
+    """The content of a config."""
+
+    header: ResponseHeader = NO_HEADER
+    content: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,12 +43,16 @@ class Contents:
 
     async def credentials(self, project: str, registry: str) -> bytes:
         """Return the credentials that a project has for a registry; empty: none."""
+        return await self.content(project, ContentKind.REGISTRY_AUTH, registry) or b""
+
+    async def content(self, project: str, kind: ContentKind, key: str) -> bytes | None:
+        """Return one content of a project; None: it has none of that key."""
         record = self._environment.mirror.snapshot.projects.get(project)
         for ref in record.contents if record else ():
-            if (ref.kind, ref.key) == (ContentKind.REGISTRY_AUTH, registry):
-                content = await self._read(content_key(project, ref.kind, ref.key, ref.digest))
-                return content.content if content else b""
-        return b""
+            if (ref.kind, ref.key) == (kind, key):
+                found = await self._read(content_key(project, ref.kind, ref.key, ref.digest))
+                return found.content if found else None
+        return None
 
     async def store(self, puts: Iterable[Put]) -> dict[str, StoreRevision]:
         """Store contents one by one, and return when each was stored, by key.

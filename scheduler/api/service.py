@@ -135,6 +135,7 @@ def _stored_calls(reads: Reads, writes: Writes) -> tuple[Unary, ...]:
         Unary("GetStatus", reads.get_status, is_observed=True),
         Unary("RotateGossipKey", writes.rotate_gossip_key),
         Unary("ApplyProject", writes.apply_project),
+        Unary("GetConfig", reads.get_config),
         Unary("ListProjects", reads.list_projects, is_observed=True),
         Unary("RemoveProject", writes.remove_project),
         Unary("GetService", reads.get_service, is_observed=True),

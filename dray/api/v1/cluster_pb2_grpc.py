@@ -70,6 +70,11 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetLargeProjectRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetLargeProjectResponse.FromString,
                 _registered_method=True)
+        self.GetConfig = channel.unary_unary(
+                '/dray.api.v1.ClusterService/GetConfig',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetConfigRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetConfigResponse.FromString,
+                _registered_method=True)
         self.ListProjects = channel.unary_unary(
                 '/dray.api.v1.ClusterService/ListProjects',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListProjectsRequest.SerializeToString,
@@ -390,6 +395,13 @@ class ClusterServiceServicer(object):
 
     def GetLargeProject(self, request, context):
         """Does what GetProject does, for a project that is too large for one message.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetConfig(self, request, context):
+        """Returns the content of a config. Older schedulers answer UNIMPLEMENTED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -817,6 +829,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.GetLargeProject,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetLargeProjectRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetLargeProjectResponse.SerializeToString,
+            ),
+            'GetConfig': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetConfig,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetConfigRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetConfigResponse.SerializeToString,
             ),
             'ListProjects': grpc.unary_unary_rpc_method_handler(
                     servicer.ListProjects,
@@ -1279,6 +1296,33 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/GetLargeProject',
             dray_dot_api_dot_v1_dot_cluster__pb2.GetLargeProjectRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.GetLargeProjectResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetConfig(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/GetConfig',
+            dray_dot_api_dot_v1_dot_cluster__pb2.GetConfigRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.GetConfigResponse.FromString,
             options,
             channel_credentials,
             insecure,

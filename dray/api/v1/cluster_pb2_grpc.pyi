@@ -63,6 +63,8 @@ class ClusterServiceStub:
     """Returns one project with what was asked for it."""
     GetLargeProject: _grpc.UnaryStreamMultiCallable[_cluster_pb2.GetLargeProjectRequest, _cluster_pb2.GetLargeProjectResponse]
     """Does what GetProject does, for a project that is too large for one message."""
+    GetConfig: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetConfigRequest, _cluster_pb2.GetConfigResponse]
+    """Returns the content of a config. Older schedulers answer UNIMPLEMENTED."""
     ListProjects: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListProjectsRequest, _cluster_pb2.ListProjectsResponse]
     """Lists projects by name."""
     RemoveProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveProjectRequest, _cluster_pb2.RemoveProjectResponse]
@@ -205,6 +207,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Returns one project with what was asked for it."""
     GetLargeProject: _aio.UnaryStreamMultiCallable[_cluster_pb2.GetLargeProjectRequest, _cluster_pb2.GetLargeProjectResponse]  # type: ignore[assignment]
     """Does what GetProject does, for a project that is too large for one message."""
+    GetConfig: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetConfigRequest, _cluster_pb2.GetConfigResponse]  # type: ignore[assignment]
+    """Returns the content of a config. Older schedulers answer UNIMPLEMENTED."""
     ListProjects: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListProjectsRequest, _cluster_pb2.ListProjectsResponse]  # type: ignore[assignment]
     """Lists projects by name."""
     RemoveProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveProjectRequest, _cluster_pb2.RemoveProjectResponse]  # type: ignore[assignment]
@@ -386,6 +390,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.GetLargeProjectResponse], _abc.AsyncIterator[_cluster_pb2.GetLargeProjectResponse]]:
         """Does what GetProject does, for a project that is too large for one message."""
+
+    @_abc_1.abstractmethod
+    def GetConfig(
+        self,
+        request: _cluster_pb2.GetConfigRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.GetConfigResponse, _abc.Awaitable[_cluster_pb2.GetConfigResponse]]:
+        """Returns the content of a config. Older schedulers answer UNIMPLEMENTED."""
 
     @_abc_1.abstractmethod
     def ListProjects(

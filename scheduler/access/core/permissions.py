@@ -72,6 +72,7 @@ CALLS: Final[Mapping[str, Right]] = {
             "ApplyProject",
             "ApplyLargeProject",
             "RemoveProject",
+            "GetConfig",  # files that travel with a project are configs, too
             "ScaleServices",
             "RestartServices",
             "RevertService",
@@ -140,6 +141,7 @@ _OF_TASKS: Final = frozenset(
         "ApplyProject",
         "ApplyLargeProject",
         "RemoveProject",
+        "GetConfig",
         "ScaleServices",
         "RevertService",
         "UpdateNode",

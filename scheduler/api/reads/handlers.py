@@ -12,6 +12,7 @@ from dray.api.v1 import cluster_pb2
 from dray.convert import WIRE_MINOR, to_bytes
 from dray.errors import InvalidRequest, NotFound
 from dray.model import (
+    ContentKind,
     Event,
     EventKind,
     EventLevel,
@@ -21,6 +22,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import ID_BYTES, NodeId, TaskId, id_text
+from dray.scheduler.api.contents import Contents
 from dray.scheduler.api.context import Answer, Environment, States
 from dray.scheduler.api.core.changes import service_changes
 from dray.scheduler.api.core.etcd_servers import etcd_statuses
@@ -41,6 +43,7 @@ from dray.scheduler.planning.reconcile.damage import told_of
 from dray.views import (
     DiffRevisionsResponse,
     GetClusterInfoResponse,
+    GetConfigResponse,
     GetNodeResponse,
     GetProjectResponse,
     GetServiceResponse,
@@ -140,6 +143,16 @@ class Reads:
         spec = project_spec(state.snapshot, request.project)
         reply = GetProjectResponse(project=state.project(request.project), spec=spec)
         return Answer(reply, state)
+
+    async def get_config(self, request: cluster_pb2.GetConfigRequest) -> Answer:
+        """Return the content of a config."""
+        state = self._states.current()
+        find_project(state.snapshot, request.project)
+        contents = Contents(self._environment)
+        content = await contents.content(request.project, ContentKind.CONFIG, request.config)
+        if content is None:
+            raise NotFound(f"project {request.project} has no config {request.config[:100]!r}")
+        return Answer(GetConfigResponse(content=content), state)
 
     async def list_projects(self, request: cluster_pb2.ListProjectsRequest) -> Answer:
         """Return projects by name."""
