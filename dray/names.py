@@ -19,6 +19,7 @@ from dray.errors import InvalidRequest
 
 __all__ = [
     "DNS_LABEL_LENGTH_MAX",
+    "DOCKER_NETWORK",
     "ID_BYTES",
     "ID_LENGTH",
     "ClusterId",
@@ -49,6 +50,7 @@ TaskId = NewType("TaskId", str)
 SchedulerId = NewType("SchedulerId", str)
 RequestId = NewType("RequestId", str)
 
+DOCKER_NETWORK: Final = "dray"  # of each engine: the one network that tasks are attached to
 DNS_LABEL_LENGTH_MAX: Final = 63  # RFC 1035, section 2.3.4
 ID_BYTES: Final = 16  # 128 bits: no two ids of a cluster meet by chance
 ID_LENGTH: Final = 26  # ceil(128 / 5) base-32 characters

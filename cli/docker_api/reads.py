@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
@@ -25,9 +26,9 @@ from dray.cli.docker_api.engine import Engine
 from dray.cli.docker_api.replies import Answer, Reply, json_reply
 from dray.client import Client
 from dray.clock import Clock
-from dray.errors import DrayError, NotFound, Unavailable
+from dray.errors import DrayError, NotFound, PermissionDenied, Unavailable, Unimplemented
 from dray.model import ServiceKey
-from dray.names import TaskId, dns_label, is_id
+from dray.names import DOCKER_NETWORK, TaskId, dns_label, is_id
 from dray.views import Node, Service, Task
 
 __all__ = ["Reads"]
@@ -47,6 +48,7 @@ class Reads:
         self._engine = engine
         self._clock = clock
         self._known_nodes: tuple[float, list[Entry]] = (-_NODES_S, [])
+        self._here = ""  # the node that `/info` has said to be this machine
 
     # --- what it is ---
 
@@ -80,7 +82,8 @@ class Reads:
             about = reply.json()
         try:
             # The engine's machine is the node of its name, if it is one.
-            swarm = await self._swarm(dns_label(about.get("Name", "").partition(".")[0]))
+            self._here = dns_label(about.get("Name", "").partition(".")[0])
+            swarm = await self._swarm(self._here)
         except DrayError as error:
             swarm = cluster_info.unreachable_info(str(error))
         return json_reply(about | {"Swarm": swarm})
@@ -108,7 +111,11 @@ class Reads:
         read_s, entries = self._known_nodes
         if self._clock.monotonic_s() - read_s >= _NODES_S:
             entries = await self._nodes()
-        return json_reply(find("node", entries, target.name).json)
+        entry = find("node", entries, target.name)
+        # `/info` says on every machine that it takes a manager's calls. Programs such as
+        # Portainer's agent then read the manager's status of its node, and crash without one.
+        status: Json = {"ManagerStatus": {}} if entry.name == self._here else {}
+        return json_reply(status | entry.json)
 
     def forget_nodes(self) -> None:
         """Read them again: one has changed."""
@@ -158,8 +165,13 @@ class Reads:
             kept = (await client.list_revisions(record.project, record.spec.name)).revisions
             names = (await self._cluster.names(client))(record.project)
         before = next((each for each in kept if each.revision < record.revision), None)
-        previous = {} if before is None else {"PreviousSpec": service_spec(before.spec, names)}
-        return json_reply(entry.json | previous)
+        specs = {"Spec": record} | ({} if before is None else {"PreviousSpec": before})
+        with_defaults = target.is_set("insertDefaults")
+        told = {
+            name: service_spec(each.spec, names, with_defaults=with_defaults)
+            for name, each in specs.items()
+        }
+        return json_reply(entry.json | told)
 
     async def _entries(
         self, client: Client, found: Sequence[Service], *, with_status: bool = False
@@ -280,7 +292,19 @@ class Reads:
         if scope == "swarm" and target.name in cluster_objects.NODE_NETWORKS:
             return json_reply(cluster_objects.NODE_NETWORKS[target.name])
         entry = None if scope == "local" else await self.find_network(target.name)
-        return None if entry is None else json_reply(entry.json)
+        if entry is not None:
+            return json_reply(entry.json)
+        return None if scope else await self._network_of_tasks(target)
+
+    async def _network_of_tasks(self, target: Target) -> Answer:
+        """Return the engine's network for tasks as one of the cluster; None: it is another one.
+
+        Programs take the address that they tell their peers from a network of that scope.
+        """
+        reply = await self._engine.ask("GET", target.uri)
+        if reply.status >= 400 or (found := reply.json()).get("Name") != DOCKER_NETWORK:
+            return None
+        return json_reply(found | {"Scope": "swarm"})
 
     async def find_network(self, term: str) -> Entry | None:
         """Return a network of the cluster by its id or name; None: it has none."""
@@ -320,16 +344,23 @@ class Reads:
             return cluster_objects.secrets(await self._cluster.projects(client))
 
     async def configs(self, target: Target) -> Answer:
-        """List configs."""
-        return _listed("config", await self._configs(), target)
+        """List configs, without their data."""
+        async with self._cluster.client() as client:
+            projects = await self._cluster.projects(client)
+        return _listed("config", cluster_objects.configs(projects), target)
 
     async def config(self, target: Target) -> Answer:
-        """Return one config."""
-        return json_reply(find("config", await self._configs(), target.name).json)
-
-    async def _configs(self) -> list[Entry]:
+        """Return one config, with its data for those who may read it."""
         async with self._cluster.client() as client:
-            return cluster_objects.configs(await self._cluster.projects(client))
+            projects = await self._cluster.projects(client)
+            entry = find("config", cluster_objects.configs(projects), target.name)
+            project, key = cluster_objects.config_place(projects, entry.name)
+            try:
+                content = (await client.get_config(project, key)).content
+            except (PermissionDenied, Unimplemented):  # a viewer; a scheduler that is older
+                return json_reply(entry.json)
+        spec = entry.json["Spec"] | {"Data": base64.b64encode(content).decode()}
+        return json_reply(entry.json | {"Spec": spec})
 
 
 def _listed(kind: str, entries: Iterable[Entry], target: Target) -> Reply:

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from dray.errors import FailedPrecondition
+from dray.names import DOCKER_NETWORK
 from dray.node.network.core.observed import DockerNetwork
-from dray.node.network.core.plan import DOCKER_NETWORK
 from dray.node.runtime.docker.client import EngineClient, EngineRefusal
 from dray.node.runtime.docker.core.answers import Answer
 from dray.node.runtime.docker.core.create_request import Fields

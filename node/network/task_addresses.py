@@ -10,7 +10,7 @@ from pathlib import Path
 from dray.clock import Clock
 from dray.errors import DrayError
 from dray.model import ProjectParts, PublishedPort, TaskAssignment, TaskTemplate
-from dray.names import TaskId
+from dray.names import DOCKER_NETWORK, TaskId
 from dray.node.agent.disk.atomic_files import make_folder, read_file, write_file
 from dray.node.interfaces import Attached, AttachRefused
 from dray.node.network.coalesced_run import CoalescedRun
@@ -23,7 +23,6 @@ from dray.node.network.core.attachments import (
     unpack,
 )
 from dray.node.network.core.ipam import NoAddress, allocate, gateway
-from dray.node.network.core.plan import DOCKER_NETWORK
 from dray.node.network.core.table.isolation import local_task
 from dray.node.network.host_ports import HostPorts
 from dray.node.network.linux.port_claims import Claims

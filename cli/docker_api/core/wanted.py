@@ -10,12 +10,20 @@ from typing import Any, Final, TypeVar
 from dray.cli.docker_api.core.answers.cluster_objects import PROCESSORS
 from dray.cli.docker_api.core.answers.service_specs import service_spec
 from dray.cli.docker_api.core.compose_form import ComposeForm, Known, job_counts
-from dray.cli.docker_api.core.names import ProjectNames
+from dray.cli.docker_api.core.names import NO_STACK, ProjectNames
 from dray.cli.docker_api.core.requests import part, parts, text, whole
+from dray.cli.docker_api.core.spelling import SPELLING_LABEL, note_of
 from dray.cli.docker_api.core.values import Json
 from dray.compose import Loaded, LoadRequest, Problem, load
 from dray.errors import InvalidRequest
-from dray.model import NetworkMode, ProjectSpec, PublishedPort, ServiceModeKind, ServiceSpec
+from dray.model import (
+    NetworkMode,
+    ProjectSpec,
+    PublishedPort,
+    ServiceModeKind,
+    ServiceSpec,
+    string_map,
+)
 
 __all__ = ["WantedService", "changed_service", "new_service"]
 
@@ -114,6 +122,11 @@ def _lacking(project: ProjectSpec, spec: Json, names: ProjectNames) -> ProjectSp
         service = dataclasses.replace(service, mode=mode)
     if force := whole(asked, "ForceUpdate"):
         service = dataclasses.replace(service, task=dataclasses.replace(service.task, force=force))
+    if names.project == NO_STACK and (
+        note := note_of(spec, service_spec(service, names, with_defaults=True))
+    ):
+        labels = string_map({**dict(service.labels), SPELLING_LABEL: note})
+        service = dataclasses.replace(service, labels=labels)
     used = {each.network for each in service.task.networks}
     return dataclasses.replace(
         project,

@@ -19,6 +19,7 @@ from types import MappingProxyType
 from typing import Final
 
 from dray.machine.core.ranges import MachineRoute, range_conflicts
+from dray.names import DOCKER_NETWORK
 from dray.node.interfaces import NetworkConfig
 from dray.node.network.core.accept_rules import accept_steps
 from dray.node.network.core.observed import DockerNetwork, Link, Observed, Route, links_with
@@ -28,7 +29,6 @@ from dray.node.network.core.table.ruleset import BRIDGE, TUNNEL, Layout
 from dray.ports import TUNNEL_PORT
 
 __all__ = [
-    "DOCKER_NETWORK",
     "ENCAPSULATION_BYTES",
     "GUARD_METRIC",
     "SYSCTLS",
@@ -43,7 +43,6 @@ __all__ = [
     "plan",
 ]
 
-DOCKER_NETWORK: Final = "dray"
 TUNNEL_ID: Final = 7_777
 MTU_MIN: Final = 1_280  # bytes; below it common programs and protocols fail
 _REFUSED_METRIC: Final = 9_998  # of the route for addresses that no node has

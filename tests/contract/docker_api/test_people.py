@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import socket
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,6 +16,8 @@ from dray.cli.access.contexts import Contexts
 from dray.cli.access.saving import save_access
 from dray.cli.settings import CliSettings
 from dray.clock import SystemClock
+from dray.errors import NotFound
+from dray.model import ConfigSpec, SecretSpec
 from dray.tls import Tls
 from dray.views import Role, User
 from tests.builders import CLUSTER_ID, a_service
@@ -70,3 +74,36 @@ async def test_roles_hold_and_changes_have_a_name(
             else:
                 assert (code, service.record.revision) == (1, 1)
                 assert "eve" in err
+
+
+@pytest.mark.parametrize(
+    ("user", "data"),
+    [
+        (User("dan", Role.DEPLOYER, ("shop",)), "d2VsY29tZQ=="),
+        (User("joe", Role.DEPLOYER, ("blog",)), None),
+        (User("eve", Role.VIEWER), None),
+    ],
+    ids=["deployer", "of another project", "viewer"],
+)
+async def test_the_data_of_a_config_is_for_who_may_deploy_its_project(
+    listener: socket.socket, engine: EngineDouble, tmp_path: Path, user: User, data: str | None
+) -> None:
+    """Terraform replaces a config whose data it cannot read. No secret is a config."""
+    project = replace(
+        project_of(a_service("web")),
+        configs=(ConfigSpec("page", "shop_page", content=b"welcome"),),
+        secrets=(SecretSpec("key", "shop_key", content=b"sesame"),),
+    )
+    authority = Authority.new(SystemClock().unix_s())
+    async with cluster(authority=authority) as made:
+        made.lead()
+        _, tls = await logged_in(made, authority, User("root", Role.ADMIN), tmp_path / "root")
+        async with made.client(tls=tls) as client:
+            await client.set_user(user)
+            await client.apply_project(project)
+            with pytest.raises(NotFound, match="no config 'key'"):
+                await client.get_config("shop", "key")
+        theirs, _ = await logged_in(made, authority, user, tmp_path / "theirs")
+        async with serving(listener, engine, settings=theirs) as path:
+            code, out, _ = await told(path, tmp_path, "config", "inspect", "shop_page")
+        assert (code, json.loads(out)[0]["Spec"].get("Data")) == (0, data)

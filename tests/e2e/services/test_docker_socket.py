@@ -34,6 +34,13 @@ services:
     volumes: ["{docker}:/bin/docker:ro", "/var/run:/var/run"]
     x-dray: {{docker_socket: engine}}
 """
+# What Portainer's agent asks when it starts; Dozzle asks the first.
+FINDS_ITSELF: Final = """
+docker inspect -f '{{index .Config.Labels "com.docker.swarm.service.name"}}' $(hostname)
+network=$(docker inspect -f '{{range .NetworkSettings.Networks}}{{.NetworkID}}{{end}}' $(hostname))
+docker network inspect -f '{{.Scope}}' $network
+docker node inspect -f '{{.ManagerStatus.Leader}}' $(docker info -f '{{.Swarm.NodeID}}')
+"""
 SERVICES: Final = ("docker", "service", "ls", "--format", "{{.Name}} {{.Replicas}}")
 
 
@@ -58,6 +65,11 @@ def test_a_task_that_mounts_the_socket(lab_factory: LabFactory) -> None:
             by_name = said(second, service, "docker", "ps", "-f", "name=shop_web").splitlines()
             assert ["dray-shop-web-" in line for line in by_name] == [False, True]
         assert "inactive" in said(second, "engine", "docker", "info", "--format", "{{.Swarm}}")
+        assert said(second, "all", "sh", "-c", FINDS_ITSELF).split() == [
+            "shop_all",
+            "swarm",
+            "false",
+        ]
 
         scale = ("docker", "service", "scale", "-d", "shop_ask=0")
         assert "this socket is read-only" in said(second, "ask", *scale, fails=True)

@@ -25,6 +25,7 @@ __all__ = [
     "NODE_NETWORKS",
     "PROCESSORS",
     "StoredProject",
+    "config_place",
     "configs",
     "manager_ids",
     "network_resource",
@@ -247,6 +248,16 @@ def configs(projects: Iterable[StoredProject]) -> list[Entry]:
         for each in stored.spec.configs
         if not each.external
     ]
+
+
+def config_place(projects: Iterable[StoredProject], name: str) -> tuple[str, str]:
+    """Return the project that has made a config, and its key there; `configs` has listed it."""
+    return next(
+        (stored.spec.name, each.key)
+        for stored in _kept(projects)
+        for each in stored.spec.configs
+        if each.name == name and not each.external
+    )
 
 
 def _mounted(kind: str, entry: _Mounted, stored: StoredProject) -> Entry:

@@ -13,6 +13,7 @@ from dray.cli.docker_api.core.names import (
     service_name,
     stack_labels,
 )
+from dray.cli.docker_api.core.spelling import SPELLING_LABEL, as_sent
 from dray.cli.docker_api.core.values import Json, nanos, object_id
 from dray.model import (
     JOB_KINDS,
@@ -200,8 +201,8 @@ SERVICE: Final[Mapping[str, _Reader]] = {
 _ALWAYS: Final = frozenset({"Labels", "TaskTemplate.ForceUpdate"})  # programs take them for there
 
 
-def service_spec(spec: ServiceSpec, names: ProjectNames) -> Json:
-    """Return a service as it was asked for."""
+def service_spec(spec: ServiceSpec, names: ProjectNames, *, with_defaults: bool = False) -> Json:
+    """Return a service as it was asked for; one of a stack is always told `with_defaults`."""
     found: Json = {}
     for path, read in SERVICE.items():
         value = read(spec, names)
@@ -211,7 +212,9 @@ def service_spec(spec: ServiceSpec, names: ProjectNames) -> Json:
             for folder in folders:
                 place = place.setdefault(folder, {})
             place[last] = value
-    return found
+    if names.project != NO_STACK:
+        return found
+    return as_sent(found, found["Labels"].pop(SPELLING_LABEL, ""), with_defaults=with_defaults)
 
 
 def _set(values: Mapping[str, Any]) -> Json:
