@@ -12,7 +12,7 @@ cluster is made by `dray init` and `dray join`. 20 replicas and a single one run
   The engines alone: `docker run --restart always`.
 - *update*: 20 replicas are replaced, two at a time, start-first, while 100 requests a second look
   the name up and connect anew. Until the start of the last new one; *told_s*: until the command
-  has ended.
+  has ended. The engines alone: two are started, and their predecessors ended meanwhile.
 - *worker*, *leader*: a worker, or the leader's host, loses power, until its replicas run elsewhere,
   and until no other host's DNS names their addresses. See `benchmarks.failover`.
 

@@ -20,6 +20,8 @@ SHOWN: Final[tuple[tuple[str, str, str], ...]] = (
     ("update", "p99_ms", "… p99 of requests meanwhile"),
     ("update", "steady_p99_ms", "… p99 of requests before"),
     ("update", "failed", "… failed requests"),
+    ("update", "machine_cpu_s", "… processor time of all hosts"),
+    ("update", "daemons_cpu_s", "… of that the daemons' (a Swarm's are the engines)"),
     ("deploy", "1_s", "1 replica runs"),
     ("deploy", "20_s", "20 replicas run"),
     ("deploy", "100_s", "100 replicas run"),

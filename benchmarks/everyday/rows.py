@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import statistics
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from pathlib import Path
 from typing import Final
+
+from docker.models.containers import Container
 
 from benchmarks import deploy, failover
 from benchmarks.everyday.memory import alone_bytes
@@ -17,7 +22,7 @@ from benchmarks.name_watch import RESOLVE, Asker, container_of
 from benchmarks.node.daemon import cpu_s
 from benchmarks.rolling import counted, start_client
 from benchmarks.staleness import kill
-from tests.lab import Host
+from tests.lab import WEB, Host
 from tests.lab.wait import wait_for
 
 __all__ = ["Run", "deployed", "rows"]
@@ -134,9 +139,12 @@ def update(way: Cluster) -> Run:
 
     client = start_client(asker, "names", way.web, RATE, held_s_max=0.0)
     command = threading.Thread(target=way.replace)
+    own = {pid for host in way.hosts for pid in way.daemons(host)[""]}
+    own_s, machine_s = sum(map(cpu_s, own)), _machine_cpu_s()
     began_s = time.time()
     command.start()
     wait_for(is_replaced, "all are replaced", deadline_s=LIMIT_S, poll_s=0.2)
+    own_s, machine_s = sum(map(cpu_s, own)) - own_s, _machine_cpu_s() - machine_s
     replaced_s = failover.last_start_s(new()) - began_s
     during = counted(client)
     command.join()
@@ -147,7 +155,42 @@ def update(way: Cluster) -> Run:
         "steady_p99_ms": before["p99_ms"] or NEVER,
         "requests": during["asked"],
         "failed": during["failed"],
+        "daemons_cpu_s": own_s,
+        "machine_cpu_s": machine_s,
     }
+
+
+def update_by_hand(way: Way) -> Run:
+    """Have the engines alone do the same, with nobody calling: the least that it takes."""
+
+    def run(number: int) -> Container:
+        engine = way.hosts[number % len(way.hosts)].docker
+        return engine.containers.run(WEB.reference, network=deploy.BRIDGE, detach=True)
+
+    def end(container: Container) -> None:
+        container.stop(timeout=1)
+        container.remove()
+
+    with ThreadPoolExecutor(REPLICAS) as beside, ThreadPoolExecutor(2) as two:
+        old = list(beside.map(run, range(REPLICAS)))
+        deploy.rest()
+        began_s, machine_s = time.perf_counter(), _machine_cpu_s()
+        new, ended = [], []
+        for former, container in zip(old, two.map(run, range(REPLICAS)), strict=True):
+            new.append(container)
+            ended.append(beside.submit(end, former))
+        replaced_s = time.perf_counter() - began_s
+        for each in ended:
+            each.result()
+        machine_s = _machine_cpu_s() - machine_s
+        list(beside.map(end, new))
+    return {"replaced_s": replaced_s, "machine_cpu_s": machine_s}
+
+
+def _machine_cpu_s() -> float:
+    """Return for how long all processors have worked."""
+    user, nice, system, _, _, hard, soft = map(int, Path("/proc/stat").read_text().split()[1:8])
+    return (user + nice + system + hard + soft) / os.sysconf("SC_CLK_TCK")
 
 
 def worker(way: Cluster) -> Run:
@@ -186,7 +229,7 @@ def _address(host: Host, container_id: str) -> str:
 def rows(way: Way) -> dict[str, Callable[[], Run]]:
     """Return what is measured of a way while it runs both services, in order."""
     if not isinstance(way, Dray | Swarm):
-        return {"crash": partial(crash, way)}
+        return {"crash": partial(crash, way), "update": partial(update_by_hand, way)}
     return {
         "idle": partial(idle, way),
         "crash": partial(crash, way),

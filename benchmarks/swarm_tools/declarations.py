@@ -6,6 +6,7 @@ What matters is the second run: it must find nothing to change.
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -81,6 +82,7 @@ resource "docker_service" "web" {{
       condition    = "on-failure"
       delay        = "3s"
       max_attempts = 4
+      window       = "10s"
     }}
     placement {{ constraints = ["node.platform.os==linux"] }}
     networks_advanced {{ id = docker_network.front.id }}
@@ -180,11 +182,22 @@ def terraform(scene: Scene, program: Path) -> dict[str, Any]:
         run("plan", "-out=plan")
         shown = scene.run(program.absolute(), "show", "-json", "plan", TF_CLI_CONFIG_FILE="tf.rc")
         found[f"{step}, then still to change"] = [
-            each["address"]
+            path
             for each in json.loads(shown.stdout)["resource_changes"]
-            if each["change"]["actions"] != ["no-op"]
+            for path in _changed(each["address"], each["change"]["before"], each["change"]["after"])
         ]
     return {**found, "removed": run("destroy", "-auto-approve")}
+
+
+def _changed(path: str, before: Any, after: Any) -> Iterator[str]:
+    """Yield the paths of the attributes that differ."""
+    if isinstance(before, list) and isinstance(after, list) and len(before) == len(after) == 1:
+        yield from _changed(path, before[0], after[0])  # a block
+    elif isinstance(before, dict) and isinstance(after, dict):
+        for name in sorted({*before, *after}):
+            yield from _changed(f"{path}.{name}", before.get(name), after.get(name))
+    elif before != after:
+        yield path
 
 
 def ansible(scene: Scene, program: Path) -> dict[str, Any]:
