@@ -76,10 +76,10 @@ def as_sent(told: Json, label: str, *, with_defaults: bool) -> Json:
         if path not in note.get("defaults", ()):
             folder, _, last = path.rpartition(".")
             del (_value(found, folder) if folder else found)[last]
+    sent = {(kind, _MEANING[kind](each)): each for kind in _MEANING for each in note.get(kind, ())}
 
     def spelled(kind: str, own: str) -> str:
-        meaning = _MEANING[kind]
-        return next((each for each in note.get(kind, ()) if meaning(each) == meaning(own)), own)
+        return sent.get((kind, _MEANING[kind](own)), own)
 
     task = found["TaskTemplate"]
     if constraints := task.get("Placement", {}).get("Constraints"):

@@ -23,6 +23,7 @@ from dray.model import (
     ServiceExtensions,
     ServiceMode,
     ServiceModeKind,
+    UpdatePolicy,
 )
 from dray.templates.swarm import Placeholders, fill
 from dray.views import Service
@@ -47,6 +48,28 @@ async def test_replicas_and_force_at_once(
             (service,) = (await client.list_services()).services
         spec = service.record.spec
         assert (spec.mode.replicas, spec.task.force) == (2, 1)
+
+
+async def test_one_setting_of_updates_leaves_the_others_at_their_defaults(
+    listener: socket.socket, engine: EngineDouble, tmp_path: Path
+) -> None:
+    """They are not told, so `docker` fills them in. A zero would update all replicas at once."""
+    async with cluster() as made, serving(listener, engine, [made.first.address]) as path:
+        constraint = ("--constraint", "node.role == manager")
+        for words in (
+            ("create", "--detach", "--no-resolve-image", "--name", "api", *constraint, "api:1"),
+            ("update", "--detach", "--update-delay", "7s", "api"),
+            ("scale", "--detach", "api=3"),
+        ):
+            code, _, err = await told(path, tmp_path, "service", *words)
+            assert (code, err) == (0, "")
+        async with made.client() as client:
+            (service,) = (await client.list_services()).services
+        spec = service.record.spec
+        assert (spec.update, spec.rollback) == (UpdatePolicy(delay_s=7), UpdatePolicy())
+        (shown,) = json.loads((await told(path, tmp_path, "service", "inspect", "api"))[1])
+        assert shown["Spec"]["TaskTemplate"]["Placement"]["Constraints"] == [constraint[1]]
+        assert (shown["Spec"]["RollbackConfig"]["Parallelism"], shown["Spec"]["Labels"]) == (1, {})
 
 
 async def test_a_job_keeps_its_schedule_and_its_run_can_be_removed(
