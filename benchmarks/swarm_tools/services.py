@@ -141,7 +141,8 @@ def portainer_agent(scene: Scene, program: Path) -> dict[str, Any]:
     def node_of_a_far_container() -> str:
         target = ("-H", f"X-PortainerAgent-Target: {names[-1]}")
         inspected = asked(f"containers/{talkers().get(names[-1])}/json", *target)
-        return next(each for each in inspected["Config"]["Env"] if each.startswith("NODE="))[5:]
+        variables: list[str] = inspected["Config"]["Env"]
+        return dict(each.split("=", 1) for each in variables)["NODE"]
 
     names = [host.name for host in scene.lab.hosts]
     with scene.stack("portainer", program, AGENT):
