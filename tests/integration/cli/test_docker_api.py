@@ -28,6 +28,7 @@ from tests.sim_node import SimNode, running_nodes
 DEADLINE_S = 30.0
 DRAY = (sys.executable, "-m", "dray.cli")
 COMPOSE = """
+version: "3.8"  # Docker 20.10 takes no stack without
 services:
   web:
     image: web:1
@@ -179,14 +180,18 @@ async def test_a_stack_is_deployed_changed_and_removed(
     schedulers: Schedulers, tmp_path: Path
 ) -> None:
     """`docker stack deploy` makes the project that `dray up` would, and either goes on with it."""
-    stack = ("docker", "stack", "deploy", "-d", "--resolve-image", "never", "-c", "compose.yaml")
+    # Docker 20.10 has no --detach here; newer ones remark that it is missing.
+    stack = ("docker", "stack", "deploy", "--resolve-image", "never", "-c", "compose.yaml")
     shown = "{{.Spec.TaskTemplate.ContainerSpec.Image}}"
     image = ("docker", "service", "inspect", "blog_web", "--format", shown)
     async with served(schedulers, tmp_path) as made:
         for _ in range(2):  # the second time while the first one's tasks are ending
             made_now = (await made.run(*stack, "blog")).splitlines()
             assert "Creating service blog_web" in made_now
-            assert (await made.run(*stack, "blog")).startswith("Updating service")
+            again = (await made.run(*stack, "blog")).splitlines()
+            assert next(line for line in again if "--detach" not in line).startswith(
+                "Updating service"
+            )
             plan = await made.run(*DRAY, "up", "-p", "blog", "--dry-run")
             assert "blog/web unchanged" in plan
             assert "blog/agent unchanged" in plan
