@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from dray.cli.docker_api.core.names import IMAGE_LABEL, NO_STACK, STACK_LABEL
-from dray.cli.docker_api.core.requests import part, parts, text, text_map
+from dray.cli.docker_api.core.requests import parsed, part, parts, text, text_map
 from dray.cli.docker_api.core.values import Json
 from dray.errors import InvalidRequest, Unimplemented
 from dray.images import registry_of
@@ -165,9 +165,9 @@ def credentials(header: str, image: str) -> dict[str, bytes]:
     if not header:
         return {}
     try:
-        told = json.loads(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
+        told = parsed(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
         name, password = told.get("username") or "", told.get("password") or ""
-    except (ValueError, AttributeError, RecursionError) as error:
+    except (ValueError, AttributeError) as error:
         raise InvalidRequest("X-Registry-Auth is not the base 64 of a JSON object") from error
     entry = {key: str(told[key]) for key in _TOKENS if told.get(key)}
     if name:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
+from dray.cli.docker_api.core.requests import parsed
 from dray.cli.docker_api.core.values import Json
 from dray.errors import InvalidRequest, NotFound
 
@@ -106,8 +106,8 @@ def parse_filters(text: str) -> Filters:
     if not text:
         return {}
     try:
-        found = json.loads(text)
-    except (ValueError, RecursionError):
+        found = parsed(text)
+    except ValueError:
         found = None
     if not isinstance(found, dict) or not all(map(_is_values, found.values())):
         raise InvalidRequest(f"invalid filter {text[:_SHOWN_MAX]!r}")

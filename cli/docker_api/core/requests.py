@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 from dray.cli.docker_api.core.values import Json
 from dray.errors import InvalidRequest
 
-__all__ = ["Fields", "json_of", "part", "parts", "text", "text_map", "texts", "whole"]
+__all__ = ["Fields", "json_of", "parsed", "part", "parts", "text", "text_map", "texts", "whole"]
 
 _WORDS: Final = {dict: "an object", list: "a list", str: "a text", int: "a whole number"}
 _T = TypeVar("_T")
@@ -29,6 +29,22 @@ class Fields(dict[str, Any]):
         return next((value for key, value in self.items() if key.casefold() == folded), default)
 
 
+def parsed(source: str | bytes, objects: type[dict[str, Any]] = dict) -> Any:
+    """Return the value of JSON that a client has written, with `objects` for its objects.
+
+    Raises:
+        ValueError: It is not JSON, is nested too deep, or holds what is not text.
+    """
+    try:
+        found = json.loads(source, object_pairs_hook=objects)
+        json.dumps(found, ensure_ascii=False).encode()
+    except RecursionError:
+        raise ValueError("it is nested too deep") from None
+    except UnicodeEncodeError:
+        raise ValueError("it contains half of a surrogate pair, which is not text") from None
+    return found
+
+
 def json_of(body: bytes) -> Json:
     """Return the object that a request holds.
 
@@ -36,8 +52,8 @@ def json_of(body: bytes) -> Json:
         InvalidRequest: It holds none.
     """
     try:
-        found = json.loads(body, object_pairs_hook=Fields)
-    except (ValueError, RecursionError) as error:
+        found = parsed(body, Fields)
+    except ValueError as error:
         raise InvalidRequest(f"the request is not JSON: {error}") from error
     return _checked(found, "the request", dict)
 

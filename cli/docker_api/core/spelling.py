@@ -13,7 +13,7 @@ import posixpath
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from dray.cli.docker_api.core.requests import part, parts, text, texts
+from dray.cli.docker_api.core.requests import parsed, part, parts, text, texts
 from dray.cli.docker_api.core.values import Json
 
 __all__ = ["SPELLING_LABEL", "as_sent", "note_of"]
@@ -113,8 +113,8 @@ def _value(spec: Json, path: str) -> Any:
 def _read(label: str) -> dict[str, list[str]]:
     """Return a note; an empty one if somebody has written something else into the label."""
     try:
-        note = json.loads(label)
-    except (ValueError, RecursionError):
+        note = parsed(label)
+    except ValueError:
         return {}
     return {
         kind: [each for each in found if isinstance(each, str)]

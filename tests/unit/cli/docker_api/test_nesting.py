@@ -1,4 +1,4 @@
-"""JSON that is nested too deep is refused wherever a request may have some."""
+"""JSON that is nested too deep, or holds what is not text, is refused wherever a request has it."""
 
 from __future__ import annotations
 
@@ -22,3 +22,15 @@ def test_filters_bodies_and_credentials() -> None:
         json_of(DEEP)
     with pytest.raises(InvalidRequest, match="X-Registry-Auth"):
         credentials(base64.urlsafe_b64encode(DEEP).decode(), "web:1")
+
+
+def test_half_of_a_surrogate_pair() -> None:
+    """JSON can spell it, and UTF-8 cannot. A whole pair is a character like any other."""
+    with pytest.raises(InvalidRequest, match="invalid filter"):
+        parse_filters(r'{"name": ["\ud800"]}')
+    for body in (rb'{"Env": ["A=\ud800"]}', rb'{"\udc00": 1}'):
+        with pytest.raises(InvalidRequest, match="half of a surrogate pair"):
+            json_of(body)
+    with pytest.raises(InvalidRequest, match="X-Registry-Auth"):
+        credentials(base64.urlsafe_b64encode(rb'{"username": "\ud800"}').decode(), "web:1")
+    assert json_of(rb'{"Name": "\ud83d\ude00"}') == {"Name": "\N{GRINNING FACE}"}
