@@ -63,12 +63,12 @@ class ClusterSockets:
 
 def reaches_docker(container: ContainerSpec) -> bool:
     """Return whether a container mounts Docker's socket, the cluster's or the engine's own."""
-    return any(_is_socket(each) or _has_socket(each) for each in container.mounts)
+    return bool(_socket_mounts(container))
 
 
 def access_of(container: ContainerSpec) -> Access | None:
     """Return what a container may do; None: it has no access, or only to its node's engine."""
-    found = [each for each in container.mounts if _is_socket(each) or _has_socket(each)]
+    found = _socket_mounts(container)
     if not found or container.engine_socket:
         return None
     return Access(all(each.read_only for each in found))
@@ -97,6 +97,10 @@ def with_cluster(
                 Mount(MountKind.BIND, sockets.of(mount), inside, read_only=mount.read_only)
             )
     return tuple(found)
+
+
+def _socket_mounts(container: ContainerSpec) -> list[Mount]:
+    return [each for each in container.mounts if _is_socket(each) or _has_socket(each)]
 
 
 def _is_socket(mount: Mount) -> bool:
