@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,9 +17,10 @@ from dray.access.identity import SERVER_NAME, Identity, IdentityKind
 from dray.cli.access.contexts import Contexts
 from dray.cli.access.saving import save_access
 from dray.cli.settings import CliSettings
+from dray.client import Client
 from dray.clock import SystemClock
 from dray.errors import NotFound
-from dray.model import ConfigSpec, SecretSpec
+from dray.model import ConfigSpec, ProjectSpec, SecretSpec
 from dray.tls import Tls
 from dray.views import Role, User
 from tests.builders import CLUSTER_ID, a_service
@@ -45,6 +48,22 @@ async def logged_in(
     return await asyncio.to_thread(save), tls
 
 
+@asynccontextmanager
+async def cluster_with(
+    user: User, project: ProjectSpec, folder: Path
+) -> AsyncIterator[tuple[Client, CliSettings]]:
+    """Give an admin's client of a cluster with a user and a project, and the user's settings."""
+    authority = Authority.new(SystemClock().unix_s())
+    async with cluster(authority=authority) as made:
+        made.lead()
+        _, tls = await logged_in(made, authority, User("root", Role.ADMIN), folder / "root")
+        async with made.client(tls=tls) as client:
+            await client.set_user(user)
+            await client.apply_project(project)
+            theirs, _ = await logged_in(made, authority, user, folder / "theirs")
+            yield client, theirs
+
+
 @pytest.mark.parametrize(
     "user", [User("ann", Role.ADMIN), User("eve", Role.VIEWER)], ids=["admin", "viewer"]
 )
@@ -52,28 +71,20 @@ async def test_roles_hold_and_changes_have_a_name(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path, user: User
 ) -> None:
     """A viewer's socket shows everything and changes nothing."""
-    authority = Authority.new(SystemClock().unix_s())
-    async with cluster(authority=authority) as made:
-        made.lead()
-        _, tls = await logged_in(made, authority, User("root", Role.ADMIN), tmp_path / "root")
-        async with made.client(tls=tls) as client:
-            await client.set_user(user)
-            await client.apply_project(project_of(a_service("web")))
-            theirs, _ = await logged_in(made, authority, user, tmp_path / "theirs")
-        async with (
-            made.client(tls=tls) as client,
-            serving(listener, engine, settings=theirs) as path,
-        ):
-            code, out, _ = await told(path, tmp_path, "service", "ls", "-q")
-            assert (code, len(out.split())) == (0, 1)
-            words = ("service", "scale", "-d", "shop_web=2")
-            code, _, err = await told(path, tmp_path, *words)
-            (service,) = (await client.list_services()).services
-            if user.role is Role.ADMIN:
-                assert (code, service.record.by) == (0, "ann")
-            else:
-                assert (code, service.record.revision) == (1, 1)
-                assert "eve" in err
+    async with (
+        cluster_with(user, project_of(a_service("web")), tmp_path) as (client, theirs),
+        serving(listener, engine, settings=theirs) as path,
+    ):
+        code, out, _ = await told(path, tmp_path, "service", "ls", "-q")
+        assert (code, len(out.split())) == (0, 1)
+        words = ("service", "scale", "-d", "shop_web=2")
+        code, _, err = await told(path, tmp_path, *words)
+        (service,) = (await client.list_services()).services
+        if user.role is Role.ADMIN:
+            assert (code, service.record.by) == (0, "ann")
+        else:
+            assert (code, service.record.revision) == (1, 1)
+            assert "eve" in err
 
 
 @pytest.mark.parametrize(
@@ -94,16 +105,11 @@ async def test_the_data_of_a_config_is_for_who_may_deploy_its_project(
         configs=(ConfigSpec("page", "shop_page", content=b"welcome"),),
         secrets=(SecretSpec("key", "shop_key", content=b"sesame"),),
     )
-    authority = Authority.new(SystemClock().unix_s())
-    async with cluster(authority=authority) as made:
-        made.lead()
-        _, tls = await logged_in(made, authority, User("root", Role.ADMIN), tmp_path / "root")
-        async with made.client(tls=tls) as client:
-            await client.set_user(user)
-            await client.apply_project(project)
-            with pytest.raises(NotFound, match="no config 'key'"):
-                await client.get_config("shop", "key")
-        theirs, _ = await logged_in(made, authority, user, tmp_path / "theirs")
-        async with serving(listener, engine, settings=theirs) as path:
-            code, out, _ = await told(path, tmp_path, "config", "inspect", "shop_page")
+    async with (
+        cluster_with(user, project, tmp_path) as (client, theirs),
+        serving(listener, engine, settings=theirs) as path,
+    ):
+        with pytest.raises(NotFound, match="no config 'key'"):
+            await client.get_config("shop", "key")
+        code, out, _ = await told(path, tmp_path, "config", "inspect", "shop_page")
         assert (code, json.loads(out)[0]["Spec"].get("Data")) == (0, data)
