@@ -2,7 +2,8 @@
 
 `python -m benchmarks.swarm_tools --dozzle PROGRAM --ansible PROGRAM …` (as root) takes the programs
 that you have. Three hosts of the lab are a Swarm first and a cluster of dray then. Each tool gets
-the same files on both, and `differences` lists what it then saw or did otherwise.
+the same files on both, and `differences` lists what it then saw or did otherwise. Read the
+figures, too: a tool that fails alike on both makes no difference.
 """
 
 from __future__ import annotations

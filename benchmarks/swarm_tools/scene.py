@@ -16,8 +16,9 @@ from tests.lab.images import Image, image_archive, program_files
 from tests.lab.swarm import ENGINE, form_swarm
 from tests.lab.wait import wait_for
 
-__all__ = ["HOSTS", "SCENES", "Scene", "settled"]
+__all__ = ["FOLDER", "HOSTS", "SCENES", "Scene", "settled"]
 
+FOLDER: Final = "/run/tools"  # of the manager: the files of the tools, and their home
 HOSTS: Final = 3
 LIMIT_S: Final = 60.0
 COMMAND_LIMIT_S: Final = 240.0
@@ -37,19 +38,19 @@ class Scene:
         return self.lab.host(1)
 
     def run(self, *command: str | Path, **variables: str) -> subprocess.CompletedProcess[str]:
-        """Run a program on the manager, in its folder `/run/work`, with `DOCKER_HOST` set."""
-        self.manager.outside_path("/run/work").mkdir(exist_ok=True)
+        """Run a program on the manager, in `FOLDER`, with `DOCKER_HOST` set."""
+        self.manager.outside_path(FOLDER).mkdir(exist_ok=True)
         return self.manager.exec(
             command,
             check=False,
-            cwd="/run/work",
+            cwd=FOLDER,
             timeout_s=COMMAND_LIMIT_S,
-            environment={"DOCKER_HOST": self.docker_host, "HOME": "/run/work", **variables},
+            environment={"DOCKER_HOST": self.docker_host, "HOME": FOLDER, **variables},
         )
 
     def write(self, name: str, text: str) -> None:
         """Write a file into that folder."""
-        path = self.manager.outside_path(f"/run/work/{name}")
+        path = self.manager.outside_path(f"{FOLDER}/{name}")
         path.parent.mkdir(exist_ok=True)
         path.write_text(text)
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, utils
 
-from benchmarks.swarm_tools.scene import HOSTS, Scene, settled
+from benchmarks.swarm_tools.scene import FOLDER, HOSTS, Scene, settled
 from tests.lab import BUSYBOX
 
 __all__ = ["cronjob", "dozzle", "portainer_agent"]
@@ -22,7 +22,7 @@ TICKS: Final = 4
 _JOB: Final = f"""
     image: {BUSYBOX.reference}
     command: [sh, -c, 'date +%s >> /ticks/$$0', NAME]
-    volumes: ["/run/work:/ticks"]
+    volumes: ["{FOLDER}:/ticks"]
     deploy:
       replicas: 0
       restart_policy: {{condition: none}}
@@ -87,8 +87,11 @@ def cronjob(scene: Scene, program: Path) -> dict[str, Any]:
             runs = Counter(int(each) // TICK_S for each in times)
             found[f"runs of {name}, by tick"] = [runs[first + at] for at in range(TICKS)]
         said = scene.run("docker", "service", "logs", "--raw", "cron_cronjob")
-        errors = [line for line in (said.stdout + said.stderr).splitlines() if "ERR" in line]
-        return {**found, "errors": errors[:3]}
+        lines = (said.stdout + said.stderr).splitlines()
+        # dray runs these jobs by itself, so the runs alone do not show that the tool works.
+        has_started = sum("Start job" in line for line in lines) >= 2 * TICKS
+        errors = [line for line in lines if "ERR" in line]
+        return {**found, "has started them": has_started, "errors": errors[:3]}
 
 
 def dozzle(scene: Scene, program: Path) -> dict[str, Any]:
