@@ -13,7 +13,7 @@ nothing the second time.
 Rules
 - (attempt, state) never goes back. An event without an entry for the state came late: ignored.
 - A container that may run goes through STOPPING before its attempt ends, so that no task ever has
-  two running containers.
+  two running containers. Before a refusal ends an attempt, its runner stops what runs of it.
 - An error that Docker reports for this container ends the attempt, with Docker's message as the
   reason. While Docker does not answer, nothing ends: the step is repeated.
 """

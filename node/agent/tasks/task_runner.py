@@ -35,6 +35,8 @@ _INTERRUPTIBLE: Final = frozenset({CommandKind.WAIT, CommandKind.PULL, CommandKi
 
 Creating and starting a container are not: a cancelled call leaves open whether it took effect.
 """
+_MAY_HAVE_STARTED: Final = frozenset({CommandKind.CREATE, CommandKind.START})
+"""Commands that may be repeated while their container runs: the disk is behind the engine."""
 
 
 class TaskContext(Protocol):
@@ -95,6 +97,8 @@ class TaskRunner:
                     return
                 continue
             event = await self._carry_out(now, state)
+            if now.kind in _MAY_HAVE_STARTED and isinstance(event, StepRefused):
+                event = await self._without_container(event, state)
             if event is not None and self.task_id in self._tasks.states:
                 after = self._tasks.apply(self.task_id, event)
                 if after.next_attempt_unix_s and not state.is_ended:
@@ -112,6 +116,17 @@ class TaskRunner:
             if error.retryable:
                 return StepFailed(str(error))
             return StepRefused(Refused(Refusal.OTHER, str(error)))
+
+    async def _without_container(self, event: StepRefused, state: TaskState) -> Event:
+        """Return a refusal once no container runs of the attempt that it ends."""
+        if not event.refused.retryable:
+            try:
+                await self._steps.stop(self._context.work(state), state)
+            except InternalError:
+                raise
+            except DrayError as error:
+                return StepFailed(str(error))
+        return event
 
     async def _interruptible(self, now: Command, state: TaskState) -> Event | None:
         try:
