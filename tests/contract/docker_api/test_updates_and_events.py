@@ -72,6 +72,26 @@ async def test_one_setting_of_updates_leaves_the_others_at_their_defaults(
         assert (shown["Spec"]["RollbackConfig"]["Parallelism"], shown["Spec"]["Labels"]) == (1, {})
 
 
+async def test_a_run_is_no_job_for_swarm_cronjob(
+    listener: socket.socket, engine: EngineDouble, tmp_path: Path
+) -> None:
+    """It would give each run a schedule of its own. Other labels are the job's."""
+    labels = (("swarm.cronjob.enable", "true"), ("team", "data"))
+    job = a_service("dump", mode=ServiceMode(ServiceModeKind.REPLICATED_JOB, 1))
+    task = replace(job.task, restart=RestartPolicy(RestartCondition.NONE))
+    job = replace(job, task=task, labels=labels, dray=ServiceExtensions(schedule="0 3 * * *"))
+    async with cluster() as made, serving(listener, engine, [made.first.address]) as path:
+        async with made.client() as client:
+            await client.apply_project(project_of(job))
+            await client.run_service("shop", "dump")
+        for label, names in (
+            ("swarm.cronjob.enable", ["shop_dump"]),
+            ("team", ["shop_dump", "shop_dump-run-1"]),
+        ):
+            words = ("service", "ls", "--format", "{{.Name}}", "--filter", f"label={label}")
+            assert (await told(path, tmp_path, *words))[1].split() == names
+
+
 async def test_a_job_keeps_its_schedule_and_its_run_can_be_removed(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:

@@ -35,11 +35,14 @@ _CONDITIONS: Final = {
     RestartCondition.ON_FAILURE: "on-failure",
     RestartCondition.NONE: "none",
 }
+_CRONJOB: Final = "swarm.cronjob."
 _CPU_NANOS: Final = 1_000_000  # of a thousandth of a CPU
 
 
 def _labels(spec: ServiceSpec, names: ProjectNames) -> dict[str, str]:
     found = stack_labels(names.project, spec.labels)
+    if spec.dray.run is not None:  # swarm-cronjob would give it a schedule of its own
+        found = {key: value for key, value in found.items() if not key.startswith(_CRONJOB)}
     if names.project != NO_STACK:
         found[IMAGE_LABEL] = spec.task.container.image.reference
     return found
