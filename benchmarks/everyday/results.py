@@ -27,10 +27,14 @@ SHOWN: Final[tuple[tuple[str, str, str], ...]] = (
     ("deploy", "100_s", "100 replicas run"),
     ("idle", "manager_cpu_percent", "a manager at rest: percent of a core"),
     ("idle", "manager_etcd_cpu_percent", "… its etcd"),
+    ("idle", "manager_engine_cpu_percent", "… its engine"),
     ("idle", "worker_cpu_percent", "a worker at rest: percent of a core"),
+    ("idle", "worker_engine_cpu_percent", "… its engine"),
     ("idle", "manager_mib", "a manager at rest: MiB"),
     ("idle", "manager_etcd_mib", "… its etcd"),
+    ("idle", "manager_engine_mib", "… its engine"),
     ("idle", "worker_mib", "a worker at rest: MiB"),
+    ("idle", "worker_engine_mib", "… its engine"),
 )
 
 

@@ -23,6 +23,7 @@ from benchmarks.node.daemon import cpu_s
 from benchmarks.rolling import counted, start_client
 from benchmarks.staleness import kill
 from tests.lab import WEB, Host
+from tests.lab.process import Process
 from tests.lab.wait import wait_for
 
 __all__ = ["Run", "deployed", "rows"]
@@ -125,7 +126,7 @@ def update(way: Cluster) -> Run:
     """Replace all replicas while a client calls the service."""
     [place] = containers(way, "one")
     asker = container_of(*place)
-    steady = start_client(asker, "names", way.web, RATE, held_s_max=0.0)
+    steady = _start_caller(asker, way.web)
     time.sleep(STEADY_S)
     before = counted(steady)
     old = set(containers(way, "web"))
@@ -137,7 +138,7 @@ def update(way: Cluster) -> Run:
         now = containers(way, "web")
         return len(now) == REPLICAS and not old & set(now)
 
-    client = start_client(asker, "names", way.web, RATE, held_s_max=0.0)
+    client = _start_caller(asker, way.web)
     command = threading.Thread(target=way.replace)
     own = {pid for host in way.hosts for pid in way.daemons(host)[""]}
     own_s, machine_s = sum(map(cpu_s, own)), _machine_cpu_s()
@@ -158,6 +159,17 @@ def update(way: Cluster) -> Run:
         "daemons_cpu_s": own_s,
         "machine_cpu_s": machine_s,
     }
+
+
+def _start_caller(asker: Asker, name: str) -> Process:
+    """Start a client in a cgroup of its own, as a container has.
+
+    Programs of a host share one with dray's daemons, and none with a Swarm: the client would wait
+    for the processor only beside dray, and count that as the time of its requests.
+    """
+    client = start_client(asker, "names", name, RATE, held_s_max=0.0)
+    asker.host.lab.cgroups.move(client.pid, asker.host.name, "callers")
+    return client
 
 
 def update_by_hand(way: Way) -> Run:

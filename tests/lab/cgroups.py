@@ -151,6 +151,12 @@ class CgroupTree:
                 "(--cgroupns=host), or move its processes into a cgroup of their own"
             ) from err
 
+    def move(self, pid: int, *parts: str) -> None:
+        """Put a process into one cgroup of the lab, which is created if it is not there."""
+        self.create(*parts)
+        for directory in self.directories(*parts):
+            Path(directory, "cgroup.procs").write_text(str(pid))
+
     def processes(self, *parts: str) -> set[int]:
         """Return the ids of all processes in one cgroup of the lab and below it."""
         return {
