@@ -144,7 +144,8 @@ def update(way: Cluster) -> Run:
     own_s, machine_s = sum(map(cpu_s, own)), _machine_cpu_s()
     began_s = time.time()
     command.start()
-    wait_for(is_replaced, "all are replaced", deadline_s=LIMIT_S, poll_s=0.2)
+    # Seldom: asking five engines takes processor time from the update, whose end they record.
+    wait_for(is_replaced, "all are replaced", deadline_s=LIMIT_S, poll_s=1.0)
     own_s, machine_s = sum(map(cpu_s, own)) - own_s, _machine_cpu_s() - machine_s
     replaced_s = failover.last_start_s(new()) - began_s
     during = counted(client)
