@@ -28,8 +28,8 @@ _ADDRESSES, _PROTOCOL = 1, 2  # of each of its directions
 _SOURCE: Final = 1  # of its addresses
 _NUMBER, _TARGET_PORT = 1, 3  # of its protocol
 _UDP: Final = bytes((17,))
-# A header cannot overlap itself, but chance may make one in the bytes of a value: so values are only
-# looked at. A pattern that begins with plain bytes is searched several times as fast.
+# Other bytes may look like a header, with a real one in their "value": so values are not consumed.
+# Headers are, since a pattern that begins with plain bytes is searched several times as fast.
 _SOURCES: Final = re.compile(b"%b(?=(....))" % re.escape(_ATTRIBUTE.pack(8, _SOURCE)), re.DOTALL)
 _PORTS: Final = re.compile(b"%b(?=(..))" % re.escape(_ATTRIBUTE.pack(6, _TARGET_PORT)), re.DOTALL)
 
