@@ -23,7 +23,15 @@ from dray.clock import Clock, SystemClock, sleep_in_step
 from dray.errors import DrayError
 from dray.log import Logger
 from dray.metrics_server import MetricsServer
-from dray.model import ContentRef, FaultKind, NodeInfo, Platform, TaskAssignment, TaskTemplate
+from dray.model import (
+    ContentRef,
+    FactView,
+    FaultKind,
+    NodeInfo,
+    Platform,
+    TaskAssignment,
+    TaskTemplate,
+)
 from dray.names import RandomIds, TaskId
 from dray.node.agent.agent import Agent, AgentParts, AgentSettings
 from dray.node.agent.core.assignment import AssignedTasks
@@ -53,12 +61,13 @@ from dray.node.gossip.io.service import GossipConfig, GossipService
 from dray.node.guard import Guard
 from dray.node.ingress.proxy import Proxy
 from dray.node.ingress.requests import ProxyRequests
-from dray.node.interfaces import Discovery, NodeNetwork
+from dray.node.interfaces import Discovery, NetworkConfig, NodeNetwork
 from dray.node.machine_shutdown import MachineStop, asking_for_time, machine_stop
 from dray.node.network.core.ipam import gateway
 from dray.node.network.core.table.ruleset import BRIDGE
 from dray.node.network.docker_network import EngineNetworks
 from dray.node.network.network import MachineNetwork
+from dray.node.network_keeper import NetworkKeeper
 from dray.node.rejoining import rejoin
 from dray.node.resources.engine_news import tell_engine
 from dray.node.resources.gpus import NvidiaGpus
@@ -77,7 +86,6 @@ __all__ = ["Server"]
 
 BRIDGE_PORTS = Path("/sys/class/net", BRIDGE, "brif")  # has an entry for each container
 FAULTS_EVERY_S = 1.0
-NETWORK_RETRY_S = 2.0
 ETCD_PORTS = (2379, 2380, STORE_PORT, PEER_PORT)  # its own, and those that `dray init` gives it
 PEERS_KEPT_S = 60.0  # how long stored peers count after a start, and until gossip knows any
 CLIENTS_DEBOUNCE_S = 0.01
@@ -197,7 +205,7 @@ class _Node:
         self._base = base
         self._identity = identity
         self._config = config
-        self._is_configured = asyncio.Event()
+        self._network_keeper = NetworkKeeper(base.clock, base.log)
         self.is_ending_containers = False
         self._gossip = GossipService(
             GossipConfig(
@@ -412,51 +420,27 @@ class _Node:
             self._gossip.join(config.gossip_seeds)
         if config.removed_nodes:
             self._gossip.remove(config.removed_nodes)
-        self._is_configured.set()
+        self._network_keeper.reconfigured()
 
     async def _keep_network(self) -> None:
         """Keep the machine's network in line with the node's configuration and gossip."""
-        made = None
-        sequence = -1
-        last = await asyncio.to_thread(self._base.disk.read_network)
+        disk, clock = self._base.disk, self._base.clock
+        last = await asyncio.to_thread(disk.read_network)
         before = last.peers if last is not None else ()
-        kept_until_s = self._base.clock.monotonic_s() + PEERS_KEPT_S
-        while True:
-            view = self._gossip.view()
-            if self._base.clock.monotonic_s() > kept_until_s and is_anybody_there(view):
-                before = ()  # gossip knows all members by now
-            wanted = network_config(
-                self._config,
-                self._settings.advertise,
-                view,
-                before,
-                closed_ports=_closed_ports(self._settings),
-            )
-            if wanted != made:
-                try:
-                    await asyncio.to_thread(self._base.disk.write_network, wanted)
-                    await self._network.ensure(wanted)
-                    made = wanted
-                except DrayError as error:
-                    self._base.log.warning("network is not ready", error=str(error))
-                    await self._base.clock.sleep(NETWORK_RETRY_S)
-                    continue
-            self._is_configured.clear()
-            sequence = max(sequence, view.sequence)
-            await self._next_change(sequence)
+        kept_until_s = clock.monotonic_s() + PEERS_KEPT_S
+        address, closed = self._settings.advertise, _closed_ports(self._settings)
 
-    async def _next_change(self, sequence: int) -> None:
-        """Wait for a newer view or another configuration."""
-        waits = {
-            asyncio.ensure_future(self._gossip.wait_view(sequence)),
-            asyncio.ensure_future(self._is_configured.wait()),
-        }
-        try:
-            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for each in waits:
-                each.cancel()
-            await asyncio.wait(waits)
+        def wanted_by(view: FactView) -> NetworkConfig:
+            nonlocal before
+            if before and clock.monotonic_s() > kept_until_s and is_anybody_there(view):
+                before = ()  # gossip knows all members by now
+            return network_config(self._config, address, view, before, closed_ports=closed)
+
+        async def ensure(wanted: NetworkConfig) -> None:
+            await asyncio.to_thread(disk.write_network, wanted)
+            await self._network.ensure(wanted)
+
+        await self._network_keeper.run(self._gossip, wanted_by, ensure)
 
     async def _follow_clients(self) -> None:
         """Tell the name server the tasks' addresses, before their first query."""
