@@ -7,7 +7,8 @@ prints JSON. Times count from the power cut:
 
 - *decided*: the leader holds the node to be down, by its log;
 - *moved*: all replicas run on other hosts, by the engines' records of their starts;
-- *forgotten*: no other host's DNS names an address of the dead one any more.
+- *forgotten*: no other host's DNS names an address of the dead one any more. *named_again*: how
+  many answers of the next 5 s did all the same.
 
 Beside them the parts, from the logs of all daemons, in the order in which one waits for the other:
 *suspected* (the first node's gossip), *known_dead* (the last node's), *planned* (the round that
@@ -53,7 +54,8 @@ services:
     stop_grace_period: 1s
     deploy: {{replicas: {replicas}, placement: {{preferences: [{{spread: node.hostname}}]}}}}
 """
-# Runs on a host: asks its DNS until none of the given addresses is named, then says when that was.
+# Runs on a host: asks its DNS until none of the given addresses is named, and 5 s longer. Says when
+# that was, and how many of the later answers named one again.
 PROBE: Final = """
 import socket, sys, time
 server, query = sys.argv[1], bytes.fromhex(sys.argv[2])
@@ -62,17 +64,19 @@ asked = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
 asked.connect((server, 53))
 asked.settimeout(0.2)
 print("ready", flush=True)
-end = time.monotonic() + 90
-while time.monotonic() < end:
+end, forgotten, again = time.monotonic() + 90, float("inf"), 0
+while time.monotonic() < min(end, forgotten + 5):
     try:
         asked.send(query)
         answer = asked.recv(4096)
-        if not answer[3] & 15 and not any(address in answer for address in dead):
-            print(time.monotonic())
-            break
+        if any(address in answer for address in dead):
+            again += forgotten < time.monotonic()
+        elif not answer[3] & 15:
+            forgotten = min(forgotten, time.monotonic())
     except OSError:
         pass
     time.sleep(0.05)
+print(forgotten, again)
 """
 
 
@@ -131,8 +135,12 @@ def lose(
         poll_s=POLL_S,
     )
     moved_s = last_start_s(elsewhere()) - began_unix_s
-    forgotten_s = max(float(probe.communicate()[0] or "inf") for probe in probes) - began_s
-    return {"moved_s": moved_s, "forgotten_s": forgotten_s}
+    said = [probe.communicate()[0].split() for probe in probes]
+    return {
+        "moved_s": moved_s,
+        "forgotten_s": max(float(at_s) for at_s, _ in said) - began_s,
+        "named_again": sum(int(count) for _, count in said),
+    }
 
 
 def logged(cluster: Cluster, what: str, since_unix_s: float) -> Iterator[dict[str, Any]]:

@@ -14,6 +14,7 @@ WAYS: Final = ("dray", "swarm", "docker")
 SHOWN: Final[tuple[tuple[str, str, str], ...]] = (
     ("worker", "moved_s", "a worker loses power: its replicas run elsewhere"),
     ("worker", "forgotten_s", "… and its addresses are gone from DNS"),
+    ("worker", "named_again", "… answers that name them again"),
     ("leader", "moved_s", "the leader's host loses power: its replicas run elsewhere"),
     ("crash", "reachable_s", "a container is killed: reachable again by name"),
     ("update", "replaced_s", "20 replicas updated, two at a time, start-first"),
