@@ -247,7 +247,8 @@ class Swarm:
             yield
         finally:
             for host in reversed(self.hosts):
-                host.docker.swarm.leave(force=True)
+                # `docker.swarm` would ask for the Swarm first, which has lost its majority.
+                host.docker.api.leave_swarm(force=True)
 
     def serve(self) -> None:
         """Create both services."""
