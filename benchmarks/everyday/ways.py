@@ -131,11 +131,7 @@ def containers(way: Way, service: str, hosts: Sequence[Host] = ()) -> list[Place
 
 def engine(host: Host) -> set[int]:
     """Return the processes of a host's engine, without those of containers."""
-    return {
-        pid
-        for pid in host.own_processes()
-        if Path(f"/proc/{pid}/comm").read_text().strip() in ENGINE
-    }
+    return {pid for pid in host.own_processes() if _told(pid, "comm").strip() in ENGINE}
 
 
 def name_server(host: Host) -> set[int]:
@@ -143,8 +139,16 @@ def name_server(host: Host) -> set[int]:
     return {
         pid
         for pid in host.lab.cgroups.processes(host.name, "user")
-        if b"dray.node.dns.child" in Path(f"/proc/{pid}/cmdline").read_bytes()
+        if "dray.node.dns.child" in _told(pid, "cmdline")
     }
+
+
+def _told(pid: int, file: str) -> str:
+    """Return a file of a process in `/proc`; empty if it has ended since it was listed."""
+    try:
+        return Path(f"/proc/{pid}/{file}").read_text(errors="replace")
+    except (FileNotFoundError, ProcessLookupError):
+        return ""
 
 
 def renew_engines(hosts: Sequence[Host]) -> None:
