@@ -100,20 +100,24 @@ class _Leader:
 
 
 def judged(sizes: Iterable[int], loss: float, runs: int) -> list[dict[str, object]]:
-    """Return the figures for clusters of some sizes.
+    """Return the figures for clusters of some sizes, with ICMP and without.
 
     Args:
         sizes: How many nodes; one of them loses power at the end of each run.
         loss: Share of all packets that is lost, 0 to 1.
         runs: Of `RUN_S` each.
     """
-    return [_of_size(size, loss, runs) for size in sizes]
+    return [
+        _of_size(size, loss, runs, has_echoes=has_echoes)
+        for size in sizes
+        for has_echoes in (True, False)
+    ]
 
 
-def _of_size(size: int, loss: float, runs: int) -> dict[str, object]:
+def _of_size(size: int, loss: float, runs: int, *, has_echoes: bool) -> dict[str, object]:
     false_deaths, took_s = 0, list[float]()
     for seed in range(runs):
-        cluster = large_cluster(size, seed)
+        cluster = large_cluster(size, seed, has_echoes=has_echoes)
         cluster.world.quality = LinkQuality(loss=loss)
         leader = _Leader(cluster, loss, random.Random(seed))
         for _ in range(round(SETTLE_S / TICK_S)):
@@ -130,6 +134,7 @@ def _of_size(size: int, loss: float, runs: int) -> dict[str, object]:
     return {
         "nodes": size,
         "loss": loss,
+        "icmp": has_echoes,
         "hours": round(runs * RUN_S / 3600, 2),
         "false_deaths": false_deaths,
         "down_after_s": {

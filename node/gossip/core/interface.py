@@ -35,6 +35,7 @@ __all__ = [
     "EvidenceChanged",
     "FactRefused",
     "Join",
+    "KernelFellSilent",
     "Leave",
     "MemberChanged",
     "OpenStream",
@@ -137,6 +138,13 @@ class ReachProbed:
 
 
 @dataclass(frozen=True, slots=True)
+class KernelFellSilent:
+    """The machine of `target` has stopped answering echo requests; see `members.pulse`."""
+
+    target: NodeId
+
+
+@dataclass(frozen=True, slots=True)
 class RanLate:
     """The driver's loop ran this much later than it should have: the machine is starved."""
 
@@ -191,6 +199,7 @@ Event: TypeAlias = (
     | StreamReceived
     | TimerFired
     | ReachProbed
+    | KernelFellSilent
     | RanLate
     | ClockRead
     | Join
@@ -321,6 +330,7 @@ class Counts:
         own: With this node's id as their sender (a clone, or a loop), or about its removal.
         stale: Of an older life of their sender, or of a member beyond the limit.
         probes: Members probed.
+        hastened: Of those, out of turn: the member's kernel had fallen silent.
         unanswered: Probes that were answered neither directly nor through helpers.
         suspicions: Raised by this node's own probes.
         refutations: Of suspicions of this node.
@@ -344,6 +354,7 @@ class Counts:
     false_alarms: int = 0
     syncs: int = 0
     pulls: int = 0
+    hastened: int = 0
 
 
 class Core(Protocol):
@@ -363,6 +374,10 @@ class Core(Protocol):
 
     def view(self) -> FactView:
         """Return the current view. O(1): views share what did not change."""
+        ...
+
+    def neighbour(self) -> Member | None:
+        """Return the next living member on the ring of ids, whose machine this node watches."""
         ...
 
     def evidence(self, now_s: float) -> tuple[WitnessEvidence, ...]:

@@ -33,6 +33,7 @@ from dray.node.gossip.core.interface import (
     Event,
     FactRefused,
     Join,
+    KernelFellSilent,
     Leave,
     MemberChanged,
     ProbeReach,
@@ -181,6 +182,8 @@ class SwimCore:
                     self._on_data(event.data, event.source, event.stream_id, now_s)
             case ReachProbed():
                 self._on_reach(event, now_s)
+            case KernelFellSilent():
+                self._probing.hasten(event.target, now_s)
             case ClockRead():
                 self._probing.read_clock(event.unix_s, now_s)
             case RanLate():
@@ -207,6 +210,10 @@ class SwimCore:
     def view(self) -> FactView:
         """Return the current view."""
         return self._store.view()
+
+    def neighbour(self) -> Member | None:
+        """Return the next living member on the ring of ids; None: there is none."""
+        return next(self._roster.living_from(self._identity.node_id), None)
 
     @property
     def digest(self) -> int:

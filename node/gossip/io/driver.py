@@ -2,8 +2,8 @@
 
 It reads the UDP socket until it is empty whenever it becomes readable, at a third of the cost of a
 datagram transport; encrypts and decrypts everything (`sealing`); makes and answers the connections
-that the core asks for; and measures how late its own loop runs. The core is only called from this
-loop.
+that the core asks for; measures how late its own loop runs; and watches the next member's machine
+(`echoes`). The core is only called from this loop.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from dray.node.gossip.core.interface import (
     DatagramReceived,
     Effect,
     Event,
+    KernelFellSilent,
     OpenStream,
     ProbeReach,
     RanLate,
@@ -37,9 +38,11 @@ from dray.node.gossip.core.interface import (
     TimerFired,
     TimerKey,
 )
+from dray.node.gossip.core.members.pulse import BEAT_S, Pulse
 from dray.node.gossip.core.wire.binary import Malformed
 from dray.node.gossip.core.wire.sealing import SALT_BYTES, Opened, Sealer
 from dray.node.gossip.io import sockets
+from dray.node.gossip.io.echoes import Echoes
 
 __all__ = ["Driver", "Traffic"]
 
@@ -51,7 +54,7 @@ ACCEPTED_MAX: Final = 64  # of peers at a time; further ones are closed at once
 ACCEPT_PAUSE_S: Final = 1.0  # after the kernel has refused to hand over a connection
 PEERS_MAX: Final = 4_096  # whose keys are remembered; beyond it the longest silent one is forgotten
 REQUEST_S: Final = 5.0  # a peer's request and its answer take at most this long
-TICK_S: Final = 0.1
+TICK_S: Final = BEAT_S
 CLOCK_TICKS: Final = 600  # between two looks at the machine's clock, which may be set
 LATE_S: Final = 0.04  # lateness below this is the kernel's business
 
@@ -132,6 +135,8 @@ class Driver:
         self._answers: dict[int, bytes] = {}
         self._peer_keys: OrderedDict[Address, int] = OrderedDict()
         self._is_closed = False
+        self._echoes = Echoes(host)
+        self._pulse = Pulse(self._echoes)
         self._tick: asyncio.TimerHandle | None = None
         self._loop.add_reader(bound, self._drain)
         self._start_accepting()
@@ -152,6 +157,7 @@ class Driver:
         self._is_closed = True
         self._loop.remove_reader(self._socket)
         self._socket.close()
+        self._echoes.close()
         if self._tick is not None:
             self._tick.cancel()
         for timer in self._timers.values():
@@ -218,6 +224,8 @@ class Driver:
         self.traffic.late_s = max(self.traffic.late_s, late_s)
         if late_s > LATE_S:
             self.handle(RanLate(late_s))
+        if (silent := self._pulse.beat(self._core.neighbour())) is not None:
+            self.handle(KernelFellSilent(silent))
         self._ticks += 1
         if self._ticks % CLOCK_TICKS == 0:
             self._read_clock()

@@ -6,62 +6,23 @@ import asyncio
 import contextlib
 import os
 import socket
-import struct
 from collections.abc import Collection, Mapping
 from types import TracebackType
 from typing import Final, Self
 
 from dray.errors import FailedPrecondition
+from dray.node.core.icmp import SMALLEST, echo_reply, echo_request
 
-__all__ = [
-    "SIZE_MIN",
-    "echo_reply",
-    "echo_request",
-    "icmp_socket",
-    "packet_sizes",
-    "passing_sizes",
-]
+__all__ = ["SIZE_MIN", "icmp_socket", "packet_sizes", "passing_sizes"]
 
 ECHO_TRIES: Final = 3
 ECHO_WAIT_S: Final = 0.7  # after each try; a round trip around the world takes half of it
-_REQUEST: Final = 8
-_REPLY: Final = 0
-_HEADER: Final = struct.Struct("!BBHHH")
-_IP_BYTES: Final = 20
-_SMALLEST: Final = _IP_BYTES + _HEADER.size
 _REPLIES_MAX: Final = 256  # read in one turn of the event loop
 SIZE_MIN: Final = 500  # bytes, of those that are tried; all IPv4 networks pass 576
 _COARSE_ABOVE: Final = 1_500  # bytes; below, usual packet sizes lie close to each other
 # linux/in.h: do not fragment, and ignore the path MTU that the kernel knows.
 _IP_MTU_DISCOVER: Final = 10
 _IP_PMTUDISC_PROBE: Final = 3
-
-
-def echo_request(identifier: int, sequence: int, size: int = _SMALLEST) -> bytes:
-    """Return an ICMP echo request (RFC 792); both numbers are 16 bits.
-
-    Args:
-        identifier: Tells our requests from those of others.
-        sequence: Comes back with the reply.
-        size: Of the whole IPv4 packet, bytes; the payload is zeros.
-    """
-    zero = _HEADER.pack(_REQUEST, 0, 0, identifier, sequence)
-    total = sum(struct.unpack("!4H", zero))
-    total = (total & 0xFFFF) + (total >> 16)
-    return _HEADER.pack(_REQUEST, 0, 0xFFFF & ~total, identifier, sequence) + bytes(
-        size - _SMALLEST
-    )
-
-
-def echo_reply(packet: bytes, identifier: int) -> tuple[str, int]:
-    """Return who answered our request, and its sequence number; empty: it is another packet."""
-    length = (packet[0] & 0x0F) * 4 if packet else 0
-    if length < _IP_BYTES or len(packet) < length + _HEADER.size:
-        return "", 0
-    kind, _, _, said, sequence = _HEADER.unpack_from(packet, length)
-    if kind != _REPLY or said != identifier:
-        return "", 0
-    return socket.inet_ntoa(packet[12:16]), sequence
 
 
 def packet_sizes(largest: int) -> tuple[int, ...]:
@@ -96,7 +57,7 @@ async def passing_sizes(
             if not missing:
                 break
             # From the second turn on a small one too: it tells a low path MTU from no answer.
-            sizes = (largest, _SMALLEST) if turn else (largest,)
+            sizes = (largest, SMALLEST) if turn else (largest,)
             await echoes.ask(dict.fromkeys(missing, sizes), largest)
         heard = {each: echoes.heard(each) for each in addresses}
         limited = [each for each, sizes in heard.items() if sizes and largest not in sizes]

@@ -22,6 +22,7 @@ from dray.node.gossip.core.interface import (
     EvidenceChanged,
     FactRefused,
     Join,
+    KernelFellSilent,
     MemberChanged,
     OpenStream,
     ProbeReach,
@@ -32,6 +33,7 @@ from dray.node.gossip.core.interface import (
     TimerKey,
     ViewChanged,
 )
+from dray.node.gossip.core.members.pulse import BEAT_S, Pulse
 from dray.node.gossip.core.swim import SwimCore
 from tests.simulation.gossip.world import Action, Arm, Connect, Note, Outcome, Reply, Send, World
 
@@ -121,10 +123,29 @@ class GossipMachine:
         return actions
 
 
+class WorldEchoes:
+    """The echo requests of one machine of a world."""
+
+    def __init__(self, world: World, own: str) -> None:
+        self._world = world
+        self._own = own
+        self._answering = ""
+
+    def ask(self, host: str) -> None:
+        """Send a request."""
+        self._answering = host if self._world.echoes(self._own, host) else ""
+
+    def has_answered(self, host: str) -> bool:
+        """Return whether a reply has come since the last call."""
+        answering, self._answering = self._answering, ""
+        return answering == host
+
+
 class GossipCluster:
     """Nodes of one cluster in a world, named a, b, c …; each knows the first one as its seed.
 
-    So the first one, restarted, knows nobody: it has to be found by those who hold it dead.
+    So the first one, restarted, knows nobody: it has to be found by those who hold it dead. Without
+    `has_echoes` a firewall drops ICMP.
     """
 
     def __init__(
@@ -133,7 +154,9 @@ class GossipCluster:
         parameters: Parameters | None = None,
         *,
         is_traced: bool = True,
+        has_echoes: bool = True,
     ) -> None:
+        self._has_echoes = has_echoes
         self.world = World(seed, is_traced=is_traced)
         self.seed = seed
         self._parameters = parameters or Parameters()
@@ -159,12 +182,24 @@ class GossipCluster:
         identity = Identity(CLUSTER_ID, node_id_of(name), name, address, life)
         rng = random.Random(f"{self.seed}/{name}/{life}")
         core = SwimCore(identity, self._parameters, rng)
-        self.world.add(self._hosts[name], GossipMachine(core, self._remember))
+        machine = GossipMachine(core, self._remember)
+        self.world.add(self._hosts[name], machine)
+        if self._has_echoes:
+            self._beat(name, machine, Pulse(WorldEchoes(self.world, self._hosts[name])))
         error_s = rng.uniform(*(CLOCK_ERRORS_S if rng.random() < CLOCKS_RIGHT else CLOCK_WRONG_S))
         self.command(name, ClockRead(self.world.now_s + error_s))
         seeds = tuple(Address(host, PORT) for host in list(self._hosts.values())[:1])
         if is_joining:
             self.command(name, Join(seeds))
+
+    def _beat(self, name: str, machine: GossipMachine, pulse: Pulse) -> None:
+        """Watch a node's neighbour as its driver does, for as long as this life lasts."""
+        world, host = self.world, self._hosts[name]
+        if world.machine(host) is not machine:
+            return
+        if world.is_running(host) and (silent := pulse.beat(machine.core.neighbour())):
+            self.command(name, KernelFellSilent(silent))
+        world.at(world.now_s + BEAT_S, lambda: self._beat(name, machine, pulse))
 
     def start_at(self, host: str) -> None:
         """Start the node at this address again."""

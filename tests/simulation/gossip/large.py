@@ -17,7 +17,11 @@ __all__ = ["large_cluster"]
 
 
 def large_cluster(
-    count: int, seed: int, known: Callable[[GossipCluster, int], FactStore] | None = None
+    count: int,
+    seed: int,
+    known: Callable[[GossipCluster, int], FactStore] | None = None,
+    *,
+    has_echoes: bool = True,
 ) -> GossipCluster:
     """Return a started cluster of n0, n1 … that know one another; it is not traced.
 
@@ -25,8 +29,9 @@ def large_cluster(
         count: How many.
         seed: Decides everything.
         known: Makes the store that all of them begin with; without it, one of members only.
+        has_echoes: False: a firewall drops ICMP.
     """
-    cluster = GossipCluster(seed, is_traced=False)
+    cluster = GossipCluster(seed, is_traced=False, has_echoes=has_echoes)
     names = [f"n{number}" for number in range(count)]
     for name in names:
         cluster.start(name, is_joining=False)

@@ -39,7 +39,8 @@ def publication(name: str, service: str, number: int) -> PublishFact:
 def build(seed: int) -> GossipCluster:
     """Return the world of a seed, with everything that is going to happen in it scheduled."""
     rng = random.Random(f"plan/{seed}")
-    cluster = GossipCluster(seed, Parameters(tombstone_keep_s=rng.choice((1.0, 600.0))))
+    parameters = Parameters(tombstone_keep_s=rng.choice((1.0, 600.0)))
+    cluster = GossipCluster(seed, parameters, has_echoes=seed % 3 > 0)
     watch_sizes(cluster)
     watch_views(cluster)
     names = [chr(ord("a") + index) for index in range(rng.randint(2, 7))]

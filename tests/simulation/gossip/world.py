@@ -165,6 +165,7 @@ class World:
         """
         self._is_traced = is_traced
         self.rng = random.Random(seed)
+        self._echo_rng = random.Random(f"{seed}/echoes")
         self.now_s = 0.0
         self.quality = LinkQuality()
         self.steps = 0
@@ -272,6 +273,14 @@ class World:
     def passes(self, sender: str, receiver: str) -> bool:
         """Return whether the link is not cut in this direction."""
         return (sender, receiver) not in self._cuts
+
+    def echoes(self, sender: str, receiver: str) -> bool:
+        """Return whether an echo request comes back from a kernel."""
+        place = self._places.get(receiver)
+        if place is None or place.is_frozen or (place.machine is None and not place.is_refusing):
+            return False
+        is_open = self.passes(sender, receiver) and self.passes(receiver, sender)
+        return is_open and self._echo_rng.random() < (1 - self.quality.loss) ** 2
 
     # ---- time
 

@@ -134,6 +134,15 @@ class Probing:
             elif node_id not in self._probes:
                 self._probe(doubted, now_s)
 
+    def hasten(self, node_id: NodeId, now_s: float) -> None:
+        """Probe a living member now instead of in somebody's turn."""
+        member = self._store.member(node_id)
+        if member is None or member.state is not MemberState.ALIVE:
+            return
+        if node_id != self._out.identity.node_id and node_id not in self._probes:
+            self._counts.hastened += 1
+            self._probe(member, now_s)
+
     def _probe(self, member: Member, now_s: float) -> None:
         if len(self._probes) >= PROBES_MAX:
             return

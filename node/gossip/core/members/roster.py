@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
 
 from dray.model import MEMBERS_MAX, Member, MemberState
@@ -85,14 +86,7 @@ class Roster:
         a digest. On the ring each node that receives news sends it to the next ones, so none is
         missed. At least one of `count` is random, so that news soon reaches the far side.
         """
-        chosen: list[Member] = []
-        next_count = min(NEXT_TOLD, count - 1)
-        for node_id in self.present_from(me):
-            if len(chosen) >= next_count:
-                break
-            member = self._store.member(node_id)
-            if member is not None and member.state is MemberState.ALIVE:
-                chosen.append(member)
+        chosen = list(islice(self.living_from(me), max(0, min(NEXT_TOLD, count - 1))))
         told = {member.node_id for member in chosen}
         chosen += [member for member in self.sample(count) if member.node_id not in told]
         return chosen[:count]
@@ -110,6 +104,13 @@ class Roster:
             found = self._present[(at + step) % len(self._present)]
             if found != node_id:
                 yield found
+
+    def living_from(self, node_id: NodeId) -> Iterator[Member]:
+        """Yield those of `present_from` that are alive."""
+        for found in self.present_from(node_id):
+            member = self._store.member(found)
+            if member is not None and member.state is MemberState.ALIVE:
+                yield member
 
     def present_before(self, node_id: NodeId) -> Iterator[NodeId]:
         """Yield the other present members once, in the order of the ring that leads to an id."""

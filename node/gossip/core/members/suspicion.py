@@ -13,6 +13,7 @@ from __future__ import annotations
 import dataclasses
 import math
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Final
 
 from dray.model import Member, MemberState, ReachKind
@@ -149,13 +150,7 @@ class Suspicions:
 
     def witnesses(self, node_id: NodeId) -> tuple[list[Member], bool]:
         """Return the other witnesses of a member, and whether this node is one."""
-        chosen: list[Member] = []
-        for candidate in self._roster.present_from(node_id):
-            member = self._store.member(candidate)
-            if member is not None and member.state is MemberState.ALIVE:
-                chosen.append(member)
-                if len(chosen) == self._parameters.witnesses:
-                    break
+        chosen = list(islice(self._roster.living_from(node_id), self._parameters.witnesses))
         if len(chosen) < self._parameters.witnesses:
             return chosen, True
         last = chosen[-1].node_id

@@ -6,7 +6,8 @@ import struct
 
 import pytest
 
-from dray.node.network.linux.ping import echo_reply, echo_request, packet_sizes
+from dray.node.core.icmp import echo_reply, echo_request
+from dray.node.network.linux.ping import packet_sizes
 
 ADDRESSES = bytes([10, 192, 4, 1, 10, 192, 2, 1])
 

@@ -1,0 +1,64 @@
+"""Notices that the next member's machine has fallen silent, before a probe has its turn.
+
+A member is probed once a second, so its death goes unseen for half a second on average. More probes
+would wake both daemons each time, and each may raise a false suspicion. An echo request is answered
+by the kernel alone, so a node sends one to its neighbour ten times a second. Silence is no
+evidence: it only makes an ordinary probe begin at once.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Protocol
+
+from dray.model import Member
+from dray.names import NodeId
+
+__all__ = ["BEAT_S", "EchoPort", "Pulse"]
+
+BEAT_S: Final = 0.1
+# Silence counts after so many replies in a row. A link that loses a quarter of its packets seldom
+# gets there, and adds less than one probe to a hundred.
+STEADY_BEATS: Final = 10
+SILENT_BEATS: Final = 2
+# After so many beats without a reply ICMP is taken to be filtered, and is tried only that seldom.
+FILTERED_BEATS: Final = 10
+RETRY_BEATS: Final = 300
+
+
+class EchoPort(Protocol):
+    """Sends echo requests, without waiting."""
+
+    def ask(self, host: str) -> None:
+        """Send one; a failure to send is a loss."""
+        ...
+
+    def has_answered(self, host: str) -> bool:
+        """Return whether a reply of this host has come since the last call."""
+        ...
+
+
+class Pulse:
+    """The replies of one member's machine."""
+
+    def __init__(self, port: EchoPort) -> None:
+        self._port = port
+        self._watched: tuple[NodeId, int, str] | None = None
+        self._answered = 0  # beats in a row, before those that were missed
+        self._missed = 0
+
+    def beat(self, neighbour: Member | None) -> NodeId | None:
+        """Ask again; return the neighbour if it has just fallen silent. Call it every `BEAT_S`."""
+        if neighbour is None:
+            self._watched = None
+            return None
+        watched = (neighbour.node_id, neighbour.life, neighbour.address)
+        if watched != self._watched:
+            self._watched, self._answered, self._missed = watched, 0, 0
+        elif self._port.has_answered(neighbour.address):
+            self._answered, self._missed = 1 if self._missed else self._answered + 1, 0
+        else:
+            self._missed += 1
+        if self._missed < FILTERED_BEATS or self._missed % RETRY_BEATS == 0:
+            self._port.ask(neighbour.address)
+        is_silent = self._answered >= STEADY_BEATS and self._missed == SILENT_BEATS
+        return neighbour.node_id if is_silent else None

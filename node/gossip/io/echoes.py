@@ -1,0 +1,68 @@
+"""Sends ICMP echo requests to one machine at a time: the `EchoPort` of `members.pulse`."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import struct
+from typing import Final
+
+from dray.node.core.icmp import echo_reply, echo_request
+
+__all__ = ["Echoes"]
+
+REPLIES_MAX: Final = 16  # read at a time; other programs' pings of the same machine are among them
+_SOL_RAW: Final = 255  # linux/icmp.h: the set bits of a filter are the types that are dropped
+_ICMP_FILTER: Final = 1
+_ONLY_REPLIES: Final = struct.pack("=I", 0xFFFF_FFFE)
+_PACKET_BYTES_MAX: Final = 68  # the longest IP header, and that of ICMP
+
+
+class Echoes:
+    """A raw socket. Where there can be none (not root, IPv6), nobody ever answers."""
+
+    def __init__(self, own_host: str) -> None:
+        """Send from the address at which this node gossips."""
+        self._identifier = int.from_bytes(os.urandom(2))
+        self._sequence = 0
+        self._connected = ""
+        self._socket = _opened(own_host)
+
+    def ask(self, host: str) -> None:
+        """Send a request."""
+        if self._socket is None:
+            return
+        self._sequence = (self._sequence + 1) & 0xFFFF
+        with contextlib.suppress(OSError):  # no carrier or no route is silence as well
+            if host != self._connected:
+                self._socket.connect((host, 0))  # the kernel leaves out other machines' packets
+                self._connected = host
+            self._socket.send(echo_request(self._identifier, self._sequence))
+
+    def has_answered(self, host: str) -> bool:
+        """Return whether a reply of this host has come since the last call."""
+        if self._socket is None:
+            return False
+        is_heard = False
+        with contextlib.suppress(OSError):  # empty, or an ICMP error about an earlier request
+            for _ in range(REPLIES_MAX):
+                who, _ = echo_reply(self._socket.recv(_PACKET_BYTES_MAX), self._identifier)
+                is_heard |= who == host
+        return is_heard
+
+    def close(self) -> None:
+        """Close the socket."""
+        if self._socket is not None:
+            self._socket.close()
+
+
+def _opened(own_host: str) -> socket.socket | None:
+    with contextlib.suppress(OSError), contextlib.ExitStack() as unless_ready:
+        kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
+        made = unless_ready.enter_context(socket.socket(socket.AF_INET, kind, socket.IPPROTO_ICMP))
+        made.setsockopt(_SOL_RAW, _ICMP_FILTER, _ONLY_REPLIES)
+        made.bind((own_host, 0))
+        unless_ready.pop_all()
+        return made
+    return None

@@ -1,0 +1,33 @@
+"""The kernel answers gossip's echo requests; without a raw socket nothing fails."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+
+import pytest
+
+from dray.node.gossip.io.echoes import Echoes
+from tests.lab.wait import wait_for
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root has raw sockets")
+def test_a_reply_counts_once_and_for_who_asked() -> None:
+    """Every raw socket gets a copy of every reply."""
+    with (
+        contextlib.closing(Echoes("127.0.0.1")) as one,
+        contextlib.closing(Echoes("127.0.0.1")) as other,
+    ):
+        for host in ("127.0.0.2", "127.0.0.3"):
+            one.ask(host)
+            wait_for(lambda host=host: one.has_answered(host), "the reply")
+            assert not one.has_answered(host)
+            assert not other.has_answered(host)
+
+
+@pytest.mark.parametrize(("own", "other"), [("::1", "::1"), ("127.0.0.1", "::1")])
+def test_nobody_answers_by_ipv6(own: str, other: str) -> None:
+    """Probes alone find the dead there."""
+    with contextlib.closing(Echoes(own)) as echoes:
+        echoes.ask(other)
+        assert not echoes.has_answered(other)

@@ -1,0 +1,52 @@
+"""How soon a machine without power is suspected, and that a short silence buries nobody."""
+
+from __future__ import annotations
+
+import pytest
+
+from dray.model import MemberState
+from tests.simulation.gossip.cluster import GossipCluster, node_id_of
+from tests.simulation.gossip.large import large_cluster
+
+
+def states(cluster: GossipCluster, name: str) -> set[MemberState]:
+    """Return what the other running nodes hold one to be."""
+    views = [cluster.view(each) for each in cluster.running() if each != name]
+    return {view.member(node_id_of(name)).state for view in views}
+
+
+def settled(size: int, seed: int, *, has_echoes: bool = True) -> GossipCluster:
+    """Return a cluster in which all have probed all, at any point of a period."""
+    cluster = large_cluster(size, seed, has_echoes=has_echoes)
+    cluster.world.run_for(size + 2 + cluster.world.rng.random())
+    return cluster
+
+
+@pytest.mark.parametrize(("has_echoes", "limit_s"), [(True, 0.7), (False, 2.5)])
+@pytest.mark.parametrize("size", [2, 3, 5])
+@pytest.mark.parametrize("number", range(8))
+def test_all_suspect_it(number: int, size: int, *, has_echoes: bool, limit_s: float) -> None:
+    """With ICMP it does not matter whose turn it is."""
+    cluster = settled(size, number, has_echoes=has_echoes)
+    cluster.world.crash(cluster.host("n1"))
+    suspect = {MemberState.SUSPECT}
+    assert cluster.world.run_until_true(lambda: states(cluster, "n1") == suspect, limit_s)
+
+
+@pytest.mark.parametrize("number", range(8))
+def test_a_machine_that_stands_still_for_a_second_is_never_dead(number: int) -> None:
+    """A virtual machine that is moved does so."""
+    cluster = settled(5, number)
+    cluster.world.freeze(cluster.host("n1"))
+    cluster.world.run_for(1.0)
+    cluster.world.resume(cluster.host("n1"))
+    assert not cluster.world.run_until_true(lambda: MemberState.DEAD in states(cluster, "n1"), 5.0)
+    assert states(cluster, "n1") == {MemberState.ALIVE}
+
+
+def test_a_daemon_that_ends_on_a_running_machine_hastens_no_probe() -> None:
+    """Its containers still serve, and it may be back in a moment."""
+    cluster = settled(5, 1)
+    cluster.world.kill(cluster.host("n1"))
+    cluster.world.run_for(5.0)
+    assert not any(cluster.core(name).counted()["hastened"] for name in cluster.running())

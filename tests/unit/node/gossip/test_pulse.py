@@ -1,0 +1,122 @@
+"""A machine that stops answering echo requests is probed at once; nothing else follows from it."""
+
+from __future__ import annotations
+
+import dataclasses
+import random
+
+import pytest
+
+from dray.model import Member, MemberState
+from dray.node.gossip.core.interface import KernelFellSilent, SendDatagram
+from dray.node.gossip.core.members.pulse import BEAT_S, RETRY_BEATS, Pulse
+from dray.node.gossip.core.wire.messages import Gossip
+from tests.contract.facts.builders import node_id
+from tests.unit.node.gossip.driven_core import ME, A, B, Bench, C, suspected
+
+NEXT = Member(node_id("a"), "a", "10.0.0.2", 7946, 1, 0, MemberState.ALIVE)
+STEADY = "+" * 10
+
+
+class Link:
+    """Answers a request while it is up."""
+
+    def __init__(self) -> None:
+        self.is_up = True
+        self.asked = 0
+        self._answering = ""
+
+    def ask(self, host: str) -> None:
+        """Count a request."""
+        self.asked += 1
+        self._answering = host if self.is_up else ""
+
+    def has_answered(self, host: str) -> bool:
+        """Return whether the last one was answered."""
+        answering, self._answering = self._answering, ""
+        return answering == host
+
+
+def silences(pulse: Pulse, link: Link, replies: str, member: Member = NEXT) -> list[int]:
+    """Return the beats that tell of silence; the request of a "+" is answered, of a "-" not."""
+    found = []
+    for number, reply in enumerate(replies):
+        link.is_up = reply == "+"
+        if pulse.beat(member) is not None:
+            found.append(number)
+    return found
+
+
+@pytest.mark.parametrize(
+    ("replies", "expected"),
+    [
+        (STEADY + "-" * 1_000, [12]),
+        (STEADY + "-" + STEADY, []),
+        (STEADY[1:] + "-" * 5, []),
+        ("-" * 1_000, []),
+        (STEADY + "--++---", [12]),
+        (STEADY + "--" + STEADY + "---", [12, 24]),
+    ],
+)
+def test_silence_is_told_once_after_steady_replies(replies: str, expected: list[int]) -> None:
+    """It takes ten replies, then two that are missing."""
+    link = Link()
+    assert silences(Pulse(link), link, replies) == expected
+
+
+@pytest.mark.parametrize(
+    "change", [{"node_id": node_id("b")}, {"life": 2}, {"address": "10.0.0.3"}]
+)
+def test_replies_of_one_machine_say_nothing_of_another(change: dict[str, object]) -> None:
+    """The new neighbour may be behind a firewall."""
+    link = Link()
+    pulse = Pulse(link)
+    silences(pulse, link, STEADY * 2)
+    assert silences(pulse, link, "-" * 5, dataclasses.replace(NEXT, **change)) == []
+
+
+def test_a_firewall_is_asked_twice_a_minute_until_it_is_opened() -> None:
+    """Its log is not flooded."""
+    link = Link()
+    pulse = Pulse(link)
+    silences(pulse, link, "-" * 20)
+    before = link.asked
+    silences(pulse, link, "-" * round(60 / BEAT_S))
+    assert link.asked - before == 2
+    assert silences(pulse, link, "+" * RETRY_BEATS + STEADY + "---")
+
+
+def test_a_quarter_lost_adds_less_than_a_probe_to_a_hundred() -> None:
+    """So false suspicions are as rare as without ICMP."""
+    rng, link, seconds = random.Random(1), Link(), 10_000
+    replies = "".join("+-"[rng.random() > 0.75**2] for _ in range(round(seconds / BEAT_S)))
+    assert 0 < len(silences(Pulse(link), link, replies)) < seconds / 100
+
+
+def pinged(bench: Bench, name: str) -> int:
+    """Return how many datagrams the core sends when a kernel falls silent."""
+    effects = bench.core.handle(KernelFellSilent(node_id(name)), bench.now_s)
+    return sum(isinstance(each, SendDatagram) for each in effects)
+
+
+def test_silence_begins_one_probe_and_is_no_evidence() -> None:
+    """None while one is under way, and none of itself or a stranger."""
+    bench = Bench()
+    bench.hear(A, Gossip())
+    assert [pinged(bench, name) for name in ("a", "a", "me", "unknown")] == [1, 0, 0, 0]
+    assert bench.state("a") is MemberState.ALIVE
+    assert bench.core.evidence(bench.now_s) == ()
+    assert bench.core.counted()["hastened"] == 1
+
+
+def test_the_neighbour_is_the_next_living_member() -> None:
+    """A suspect is left to its witnesses."""
+    bench = Bench()
+    assert bench.core.neighbour() is None
+    suspected(bench)
+    assert bench.core.neighbour() is None
+    assert pinged(bench, "a") == 0
+    bench.hear(B, Gossip())
+    bench.hear(C, Gossip())
+    ring = sorted((B.node_id, C.node_id), key=lambda each: (each < ME.node_id, each))
+    assert bench.core.neighbour() == bench.core.view().member(ring[0])
