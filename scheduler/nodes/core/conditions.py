@@ -29,6 +29,7 @@ __all__ = [
     "AGENT_DOWN_S",
     "HOLD_S",
     "ISOLATED_AFTER_S",
+    "LOSSY_HOLD_S",
     "REBOOT_S",
     "SILENT_NEEDED",
     "STALLED_S",
@@ -45,6 +46,8 @@ WITNESSES_NEEDED: Final = 2  # or all reporters, if there are fewer
 # about the same time. With a quarter of all packets lost, a living one of five is silent to two 34
 # times an hour, and to three not even once.
 SILENT_NEEDED: Final = 3
+# After a false alarm each of these witnesses that a cluster lacks is made up for by waiting so long.
+LOSSY_HOLD_S: Final = 3.0
 ISOLATED_AFTER_S: Final = 10.0
 STALLED_S: Final = 20.0  # then it is down
 AGENT_DOWN_S: Final = 30.0  # then it is down; an upgrade of the daemon takes less
@@ -110,6 +113,7 @@ class Evidence:
             None: they are not.
         half_since_s: Since when at least half of the registered nodes have been connected; None:
             they are not.
+        is_lossy: A reporter has lately heard a node again that it had found silent.
     """
 
     reporters: int
@@ -117,6 +121,7 @@ class Evidence:
     may_judge: bool = True
     few_since_s: float | None = None
     half_since_s: float | None = None
+    is_lossy: bool = False
 
 
 def node_condition(stream: Stream, evidence: Evidence, now_s: float) -> NodeCondition:
@@ -183,6 +188,8 @@ def _of_silence(stream: Stream, evidence: Evidence, now_s: float) -> NodeConditi
     """Judge silence: it takes enough witnesses, and one that has heard from the node before."""
     has_met = any(finding.has_met for finding in evidence.findings)
     is_enough = len(evidence.findings) >= min(SILENT_NEEDED, evidence.reporters)
+    if evidence.is_lossy:
+        is_enough &= now_s - stream.since_s >= LOSSY_HOLD_S * (SILENT_NEEDED - evidence.reporters)
     if is_enough and (has_met or stream.kind is StreamKind.LOST):
         return NodeCondition.DOWN
     is_unseen = stream.kind is StreamKind.NONE and not has_met

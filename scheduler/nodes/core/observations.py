@@ -11,6 +11,7 @@ the times of attempts, which are on its wall clock, whatever the node's shows (`
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -67,6 +68,7 @@ __all__ = [
     "JUDGE_EARLIEST_S",
     "JUDGE_LATEST_S",
     "LATELY_S",
+    "LOSSY_S",
     "ConditionChange",
     "Observations",
 ]
@@ -79,6 +81,7 @@ AWAY_S: Final = 3.0  # a node whose stream only broke is back by then
 EARLIER_MAX: Final = 9  # earlier attempts of one task that are kept beside its newest
 UNHEARD_MAX: Final = 16  # nodes that are named before they are judged
 LATELY_S: Final = 60.0  # how long a node counts as recently ready
+LOSSY_S: Final = 300.0  # after a false alarm the network is taken to lose packets for so long
 _LOST: Final = frozenset({StreamKind.LOST, StreamKind.REBOOTING, StreamKind.NONE})
 _NO_GOODBYE: Final = Goodbye(GoodbyeKind.RESTART)  # the same as no goodbye: only evidence counts
 _AFTER: Final = {
@@ -182,6 +185,7 @@ class Observations:
         ] = {}  # by target: the reporters that do not reach it
         self._asking: dict[NodeId, float] = {}  # nodes with singletons: when they last asked
         self._may_judge = False
+        self._false_alarm_at_s = -math.inf
         self._few_since_s: float | None = None
         self._half_since_s: float | None = None
 
@@ -506,6 +510,8 @@ class Observations:
         return True
 
     def _take_evidence(self, reporter: NodeId, message: EvidenceReport, now_s: float) -> None:
+        if any(self._is_false_alarm(reporter, each) for each in message.evidence):
+            self._false_alarm_at_s = now_s
         if message.is_complete:
             self._forget_reporter(reporter)
         for each in message.evidence:
@@ -518,6 +524,15 @@ class Observations:
             else:
                 self._missed.setdefault(each.target, set()).add(reporter)
                 self._unsettle(each.target, now_s)
+
+    def _is_false_alarm(self, reporter: NodeId, found: WitnessEvidence) -> bool:
+        """Return whether a reporter hears the same life of a node that it had found silent."""
+        before = self._findings.get(found.target, {}).get(reporter)
+        return (
+            before is not None
+            and (before.reach, found.reach) == (ReachKind.SILENT, ReachKind.ANSWERED)
+            and before.evidence.target_life == found.target_life
+        )
 
     def _take_result(self, node: _Node, message: AssignmentResult) -> bool:
         refused = "" if message.is_accepted else message.reason or "no reason given"
@@ -622,6 +637,7 @@ class Observations:
             self._may_judge,
             self._few_since_s,
             self._half_since_s,
+            is_lossy=now_s - self._false_alarm_at_s < LOSSY_S,
         )
         after = node_condition(node.stream, evidence, now_s)
         was_down = node.condition is NodeCondition.DOWN and node.stream.kind in _LOST

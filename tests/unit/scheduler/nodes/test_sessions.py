@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
+import pytest
+
 from dray.model import (
     Assignment,
     AttemptReport,
@@ -34,8 +36,8 @@ from dray.node_messages import (
     Up,
     Welcome,
 )
-from dray.scheduler.nodes.core.conditions import REBOOT_S
-from dray.scheduler.nodes.core.observations import ConditionChange, Observations
+from dray.scheduler.nodes.core.conditions import LOSSY_HOLD_S, REBOOT_S
+from dray.scheduler.nodes.core.observations import LOSSY_S, ConditionChange, Observations
 from dray.scheduler.nodes.core.sessions import (
     LATE_S,
     PONG_SURELY_S,
@@ -290,6 +292,31 @@ def test_a_node_that_a_third_witness_finds_silent_is_down_sooner() -> None:
         term.run(PONG_SURELY_S + 2 * TICK_S)
         assert (term.sessions.stream_of(node_id(1)) is None) is is_sooner, last
         assert (term.condition(1) is NodeCondition.DOWN) is is_sooner, last
+
+
+@pytest.mark.parametrize(
+    ("nodes", "alarm_age_s", "held_s"),
+    [(2, 5.0, 2 * LOSSY_HOLD_S), (3, 5.0, LOSSY_HOLD_S), (3, LOSSY_S, 0.0), (4, 5.0, 0.0)],
+)
+def test_after_a_false_alarm_few_witnesses_are_believed_later(
+    nodes: int, alarm_age_s: float, held_s: float
+) -> None:
+    """On a network that loses packets, two of them agree by chance some times an hour."""
+
+    def down_after_s(term: Term) -> float:
+        begin_s = term.now_s
+        for stream in range(2, nodes + 1):
+            term.miss(stream, 1)
+        while term.condition(1) is not NodeCondition.DOWN:
+            assert term.now_s < begin_s + 60.0
+            term.tick()
+        return term.now_s - begin_s
+
+    term = settled(nodes)
+    term.miss(1, 2)
+    term.miss(1, 2, ReachKind.ANSWERED)
+    term.run(alarm_age_s)
+    assert down_after_s(term) - down_after_s(settled(nodes)) == pytest.approx(held_s, abs=0.25)
 
 
 def test_only_while_every_node_is_ready_and_reached_nothing_is_to_be_judged() -> None:
