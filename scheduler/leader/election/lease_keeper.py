@@ -150,6 +150,7 @@ class LeaseKeeper:
         if self._held is held:  # otherwise the election has a newer one, or dropped it
             self._held = _Held(held.lease, now_s)
         self._log.info(
-            "lease renewed while the event loop was blocked",
-            duration_ms=round((now_s - self._heartbeat_at_s) * 1000),
+            "lease renewed late",
+            reason="the event loop was blocked, or etcd was slow",
+            duration_ms=round((self._clock.monotonic_s() - held.sent_at_s) * 1000),
         )
