@@ -46,7 +46,7 @@ WITNESSES_NEEDED: Final = 2  # or all reporters, if there are fewer
 # about the same time. With a quarter of all packets lost, a living one of five is silent to two 34
 # times an hour, and to three not even once.
 SILENT_NEEDED: Final = 3
-# After a false alarm each of these witnesses that a cluster lacks is made up for by waiting so long.
+# After a false alarm, the verdict waits so long for each of these that a small cluster lacks.
 LOSSY_HOLD_S: Final = 3.0
 ISOLATED_AFTER_S: Final = 10.0
 STALLED_S: Final = 20.0  # then it is down
