@@ -34,6 +34,7 @@ __all__ = [
     "STOP_GRACE_S",
     "LoopStatus",
     "Supervisor",
+    "first_of",
     "run_until_signal",
 ]
 
@@ -188,6 +189,25 @@ def _first(errors: BaseExceptionGroup[BaseException]) -> BaseException:
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error
+
+
+async def first_of(*waits: Awaitable[Any]) -> dict[int, Any]:
+    """Wait for the first of several, cancel the others, and wait until they have ended.
+
+    Returns:
+        The results of those that were done by then, by position: at least one.
+
+    Raises:
+        Exception: What one of those raised.
+    """
+    tasks = [asyncio.ensure_future(each) for each in waits]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        return {at: task.result() for at, task in enumerate(tasks) if task in done}
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
 
 
 async def run_until_signal(

@@ -7,12 +7,12 @@ firewall table follows gossip without this delay: it also admits new containers.
 
 from __future__ import annotations
 
-import asyncio
 from typing import Final
 
 from dray.clock import Clock
 from dray.model import FactView
 from dray.node.interfaces import ViewSource
+from dray.tasks import first_of
 
 __all__ = ["DebouncedViews"]
 
@@ -57,15 +57,8 @@ class DebouncedViews:
     async def _newer_or_due(self, after_sequence: int) -> FactView:
         """Return the newest view once there is another one, or once additions are due."""
         rest_s = self._added_at_s + ADDITIONS_EVERY_S - self._clock.monotonic_s()
-        newer = asyncio.ensure_future(self._source.wait_view(after_sequence))
-        due = asyncio.ensure_future(self._clock.sleep(rest_s))
-        try:
-            await asyncio.wait({newer, due}, return_when=asyncio.FIRST_COMPLETED)
-            return newer.result() if newer.done() else self._source.view()
-        finally:
-            newer.cancel()
-            due.cancel()
-            await asyncio.wait({newer, due})
+        found = await first_of(self._source.wait_view(after_sequence), self._clock.sleep(rest_s))
+        return found[0] if 0 in found else self._source.view()
 
     def _is_due(self) -> bool:
         return self._clock.monotonic_s() >= self._added_at_s + ADDITIONS_EVERY_S

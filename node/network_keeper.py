@@ -11,6 +11,7 @@ from dray.errors import DrayError
 from dray.log import Logger
 from dray.model import FactView
 from dray.node.interfaces import NetworkConfig, ViewSource
+from dray.tasks import first_of
 
 __all__ = ["NetworkKeeper"]
 
@@ -61,17 +62,4 @@ class NetworkKeeper:
                     continue
                 made = wanted
             await self._clock.sleep(LOOK_PAUSE_S)
-            await self._next_change(source, view.sequence)
-
-    async def _next_change(self, source: ViewSource, sequence: int) -> None:
-        """Wait for a newer view or another configuration."""
-        waits = {
-            asyncio.ensure_future(source.wait_view(sequence)),
-            asyncio.ensure_future(self._is_reconfigured.wait()),
-        }
-        try:
-            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for each in waits:
-                each.cancel()
-            await asyncio.wait(waits)
+            await first_of(source.wait_view(view.sequence), self._is_reconfigured.wait())

@@ -71,6 +71,7 @@ from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Committed, Conflict, Put, Store, Txn
 from dray.scheduler.store.mirror import Mirror
+from dray.tasks import first_of
 from dray.views import RoundStatus
 
 __all__ = ["DEBOUNCE_S", "FULL_EVERY_S", "Rounds"]
@@ -236,18 +237,12 @@ class Rounds:
         pause_s = FULL_EVERY_S
         if self._wake_at_unix_s is not None:
             pause_s = min(pause_s, max(0.0, self._wake_at_unix_s - self._clock.unix_s()))
-        reasons = {
-            asyncio.create_task(self._mirror.wait_changed(self._seen)): "store",
-            asyncio.create_task(self._streams.wait_changed()): "reports",
-            asyncio.create_task(self._clock.sleep(pause_s)): "time",
-        }
-        try:
-            done, _ = await asyncio.wait(reasons, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for task in reasons:
-                task.cancel()
-            await asyncio.wait(reasons)
-        return "+".join(sorted(reasons[task] for task in done))
+        done = await first_of(
+            self._streams.wait_changed(),
+            self._mirror.wait_changed(self._seen),
+            self._clock.sleep(pause_s),
+        )
+        return "+".join(("reports", "store", "time")[at] for at in done)
 
     async def _round(self, reason: str) -> _End:
         """Plan and commit, again after a conflict; log one line."""

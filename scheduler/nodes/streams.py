@@ -53,6 +53,7 @@ from dray.scheduler.nodes.core.sessions import (
 )
 from dray.scheduler.nodes.core.traffic import TrafficRates
 from dray.scheduler.nodes.granting import Granting
+from dray.tasks import first_of
 
 __all__ = ["CHANGES_KEPT_MAX", "Link", "NodeStreams"]
 
@@ -166,16 +167,7 @@ class NodeStreams:
     async def _rest(self) -> None:
         """Wait for `CALM_S`, or until something is to be judged."""
         self._stirred.clear()
-        waits = {
-            asyncio.create_task(sleep_in_step(self._clock, CALM_S)),
-            asyncio.create_task(self._stirred.wait()),
-        }
-        try:
-            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            for task in waits:
-                task.cancel()
-            await asyncio.wait(waits)
+        await first_of(sleep_in_step(self._clock, CALM_S), self._stirred.wait())
 
     def tick(self) -> None:
         """Update what changes with time alone; due every `TICK_S`."""

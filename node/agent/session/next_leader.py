@@ -11,7 +11,6 @@ gossip behind a firewall, perhaps like those of all schedulers: elections would 
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
@@ -20,6 +19,7 @@ from dray.clock import Clock
 from dray.model import Member, MemberState, ReachKind
 from dray.node.interfaces import Discovery
 from dray.retry import Backoff
+from dray.tasks import first_of
 
 __all__ = ["is_silent", "next_leader"]
 
@@ -82,14 +82,7 @@ async def _until(discovery: Discovery, host: str, clock: Clock, *, is_quiet: boo
     """Wait until a machine is silent, or until it is not."""
     view = number = -1
     while is_silent(discovery, host) is not is_quiet:
-        viewing = asyncio.create_task(discovery.wait_view(view))
-        probing = asyncio.create_task(discovery.wait_evidence(number))
-        try:
-            await asyncio.wait({viewing, probing}, return_when=asyncio.FIRST_COMPLETED)
-            view = viewing.result().sequence if viewing.done() else view
-            number = probing.result() if probing.done() else number
-        finally:
-            viewing.cancel()
-            probing.cancel()
-            await asyncio.wait({viewing, probing})
+        found = await first_of(discovery.wait_view(view), discovery.wait_evidence(number))
+        view = found[0].sequence if 0 in found else view
+        number = found.get(1, number)
         await clock.sleep(LOOK_PAUSE_S)

@@ -13,7 +13,7 @@ import pytest
 from dray.clock import ManualClock
 from dray.errors import FailedPrecondition, InternalError, Unavailable
 from dray.retry import Backoff
-from dray.tasks import HEALTHY_AFTER_S, Supervisor, run_until_signal
+from dray.tasks import HEALTHY_AFTER_S, Supervisor, first_of, run_until_signal
 
 
 class _Log:
@@ -260,3 +260,25 @@ async def test_a_daemon_that_hangs_is_given_up(log: _Log, is_second_signal: bool
     with pytest.raises(InternalError, match="did not stop cleanly"):
         await run_until_signal(main(), log=log, grace_s=grace_s)
     release.set()
+
+
+async def test_the_first_of_several_wins_and_the_others_have_ended() -> None:
+    """Also when it fails, and when the caller is cancelled."""
+    ended = []
+
+    async def never() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            ended.append(True)
+
+    async def fails() -> None:
+        raise Unavailable("gone")
+
+    assert await first_of(never(), asyncio.sleep(0, "a"), asyncio.sleep(0, "b")) == {1: "a", 2: "b"}
+    with pytest.raises(Unavailable):
+        await first_of(never(), fails())
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0):
+            await first_of(never())
+    assert len(ended) == 3
