@@ -6,12 +6,24 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
-__all__ = ["ACK", "HEADER", "aligned", "error_number", "messages", "request"]
+__all__ = [
+    "ACK",
+    "ATTRIBUTE",
+    "HEADER",
+    "aligned",
+    "attributes",
+    "error_number",
+    "messages",
+    "request",
+    "value",
+]
 
 HEADER: Final = struct.Struct("=IHHII")  # length, type, flags, sequence number, port
+ATTRIBUTE: Final = struct.Struct("=HH")  # length, type
 ACK: Final = 4  # a flag: the kernel answers also if all is well
 
 _REQUEST: Final = 1
+_TYPE_BITS: Final = 0x3FFF
 _STATUS: Final = struct.Struct("=i")
 
 
@@ -37,3 +49,22 @@ def error_number(answer: bytes) -> int:
 def aligned(length: int) -> int:
     """Return the length of a message or attribute with its padding."""
     return (length + 3) & ~3
+
+
+def attributes(data: bytes) -> dict[int, bytes]:
+    """Return attributes by type, each with its header and padding."""
+    found, at = {}, 0
+    while at + ATTRIBUTE.size <= len(data):
+        length, kind = ATTRIBUTE.unpack_from(data, at)
+        end = at + aligned(max(length, ATTRIBUTE.size))
+        found[kind & _TYPE_BITS], at = data[at:end], end
+    return found
+
+
+def value(found: dict[int, bytes], first: int, *below: int) -> bytes:
+    """Return the value of a nested attribute; empty without one."""
+    whole = found.get(first)
+    if whole is None:
+        return b""
+    inner = whole[ATTRIBUTE.size : ATTRIBUTE.unpack_from(whole)[0]]
+    return value(attributes(inner), *below) if below else inner

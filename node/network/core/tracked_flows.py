@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import ipaddress
 import re
-import struct
 from collections.abc import Iterable
 from typing import Final
 
-from dray.node.network.core.netlink import aligned, messages
+from dray.node.network.core.netlink import ATTRIBUTE, attributes, messages, value
 
 __all__ = ["DELETE", "DUMP", "IPV4", "FlowFilter"]
 
@@ -21,8 +20,6 @@ DELETE: Final = 0x102
 IPV4: Final = bytes((2, 0, 0, 0))
 """How the body of each message begins."""
 
-_ATTRIBUTE: Final = struct.Struct("=HH")  # length, type
-_TYPE_BITS: Final = 0x3FFF
 _ORIGINAL, _REPLY, _ID, _ZONE = 1, 2, 12, 18  # attributes of a connection
 _ADDRESSES, _PROTOCOL = 1, 2  # of each of its directions
 _SOURCE: Final = 1  # of its addresses
@@ -30,8 +27,8 @@ _NUMBER, _TARGET_PORT = 1, 3  # of its protocol
 _UDP: Final = bytes((17,))
 # Other bytes may look like a header, with a real one in their "value": so values are not consumed.
 # Headers are, since a pattern that begins with plain bytes is searched several times as fast.
-_SOURCES: Final = re.compile(b"%b(?=(....))" % re.escape(_ATTRIBUTE.pack(8, _SOURCE)), re.DOTALL)
-_PORTS: Final = re.compile(b"%b(?=(..))" % re.escape(_ATTRIBUTE.pack(6, _TARGET_PORT)), re.DOTALL)
+_SOURCES: Final = re.compile(b"%b(?=(....))" % re.escape(ATTRIBUTE.pack(8, _SOURCE)), re.DOTALL)
+_PORTS: Final = re.compile(b"%b(?=(..))" % re.escape(ATTRIBUTE.pack(6, _TARGET_PORT)), re.DOTALL)
 
 
 class FlowFilter:
@@ -47,7 +44,7 @@ class FlowFilter:
         if not self._may_be_in(part):
             return []
         bodies = (body for _, _, body in messages(part) if self._may_be_in(body))
-        flows = (_attributes(body[len(IPV4) :]) for body in bodies)
+        flows = (attributes(body[len(IPV4) :]) for body in bodies)
         # With its id, so that a newer connection between the same ports stays.
         return [
             IPV4 + b"".join(flow.get(each, b"") for each in (_ORIGINAL, _ID, _ZONE))
@@ -60,27 +57,8 @@ class FlowFilter:
         return any(wanted and not wanted.isdisjoint(found.findall(data)) for wanted, found in pairs)
 
     def _selects(self, flow: dict[int, bytes]) -> bool:
-        sources = {_value(flow, each, _ADDRESSES, _SOURCE) for each in (_ORIGINAL, _REPLY)}
+        sources = {value(flow, each, _ADDRESSES, _SOURCE) for each in (_ORIGINAL, _REPLY)}
         return bool(sources & self._addresses) or (
-            _value(flow, _ORIGINAL, _PROTOCOL, _NUMBER) == _UDP
-            and _value(flow, _ORIGINAL, _PROTOCOL, _TARGET_PORT) in self._ports
+            value(flow, _ORIGINAL, _PROTOCOL, _NUMBER) == _UDP
+            and value(flow, _ORIGINAL, _PROTOCOL, _TARGET_PORT) in self._ports
         )
-
-
-def _attributes(data: bytes) -> dict[int, bytes]:
-    """Return attributes by type, each with its header and padding."""
-    found, at = {}, 0
-    while at + _ATTRIBUTE.size <= len(data):
-        length, kind = _ATTRIBUTE.unpack_from(data, at)
-        end = at + aligned(max(length, _ATTRIBUTE.size))
-        found[kind & _TYPE_BITS], at = data[at:end], end
-    return found
-
-
-def _value(attributes: dict[int, bytes], first: int, *below: int) -> bytes:
-    """Return the value of a nested attribute; empty without one."""
-    whole = attributes.get(first)
-    if whole is None:
-        return b""
-    value = whole[_ATTRIBUTE.size : _ATTRIBUTE.unpack_from(whole)[0]]
-    return _value(_attributes(value), *below) if below else value

@@ -1,7 +1,7 @@
 """Watches netlink for changes of interfaces, addresses, routes and nftables.
 
-The messages are not interpreted: whoever waits checks everything that matters. Only the daemon's
-own changes of nftables are ignored, as there is one for each change in gossip.
+Whoever waits checks everything that matters. What happens all the time is left out: the daemon's
+own changes of nftables, and containers' interfaces that come and go (`loose_links`).
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Final, Self
 
+from dray.node.network.core.loose_links import LooseLinks
 from dray.node.network.core.netlink import HEADER
 from dray.node.network.linux.nft import NETLINK_NETFILTER
 
@@ -46,6 +47,8 @@ class NetworkChanges:
         self._is_own = is_own
         self._sockets: list[socket.socket] = []
         self._changed = asyncio.Event()
+        self._loose = LooseLinks()
+        self._timer: asyncio.TimerHandle | None = None
 
     def __enter__(self) -> Self:
         """Start watching."""
@@ -71,6 +74,9 @@ class NetworkChanges:
             loop.remove_reader(opened)
             opened.close()
         self._sockets.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
 
     @property
     def are_there(self) -> bool:
@@ -93,10 +99,23 @@ class NetworkChanges:
             pass
         except OSError:  # ENOBUFS: messages were lost, perhaps of a change
             self._changed.set()
+        self._arm()
+
+    def _arm(self) -> None:
+        if self._timer is None and (due_at_s := self._loose.due_at_s) is not None:
+            self._timer = asyncio.get_running_loop().call_at(due_at_s, self._look_at_loose)
+
+    def _look_at_loose(self) -> None:
+        self._timer = None
+        if self._loose.take_overdue(asyncio.get_running_loop().time()):
+            self._changed.set()
+        self._arm()
 
     def _is_known(self, opened: socket.socket, message: bytes) -> bool:
-        """Return whether the changes of a message are the daemon's own."""
-        if opened.proto != NETLINK_NETFILTER or len(message) < HEADER.size:
+        """Return whether the changes of a message need no check."""
+        if opened.proto != NETLINK_NETFILTER:
+            return self._loose.note(message, asyncio.get_running_loop().time())
+        if len(message) < HEADER.size:
             return False
         *_, port = HEADER.unpack_from(message)
         return self._is_own(port)

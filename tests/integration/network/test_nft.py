@@ -19,6 +19,7 @@ import pytest
 
 from dray.errors import DeadlineExceeded, FailedPrecondition
 from dray.machine.tools import CommandFailed
+from dray.node.network.core.loose_links import LOOSE_S
 from dray.node.network.core.table.state import Entry, TableState
 from dray.node.network.linux import nft
 from dray.node.network.linux.firewall import Firewall
@@ -184,6 +185,37 @@ def test_own_changes_wake_nobody(inside: ThreadPoolExecutor) -> None:
         asyncio.run(watch(kernel))
 
     inside.submit(do).result()
+
+
+def test_a_container_that_comes_and_goes_wakes_nobody(inside: ThreadPoolExecutor) -> None:
+    """One whose interface stays outside the bridge does, and so does any other interface."""
+
+    async def ip(*commands: str) -> None:
+        tool = await asyncio.create_subprocess_exec("ip", "-batch", "-", stdin=subprocess.PIPE)
+        await tool.communicate("\n".join(commands).encode())
+        assert tool.returncode == 0
+
+    async def is_told(changes: NetworkChanges, within_s: float) -> bool:
+        loop = asyncio.get_running_loop()
+        begin_s = loop.time()
+        await changes.wait(within_s)
+        return loop.time() - begin_s < within_s
+
+    def pair(name: str) -> tuple[str, ...]:
+        joins = (f"link set {each} master bridge1" for each in (name, f"{name}in"))
+        return (f"link add {name} type veth peer name {name}in", *joins)
+
+    async def watch() -> None:
+        await ip("link add bridge1 address 02:00:00:00:00:01 type bridge", *pair("veth0"))
+        with NetworkChanges(lambda port: False) as changes:
+            await ip(*pair("veth1"), "link delete veth1")
+            assert not await is_told(changes, 2 * LOOSE_S)
+            await ip("link set veth0 nomaster")
+            assert await is_told(changes, 10)
+            await ip("link set lo mtu 1400")
+            assert await is_told(changes, 10)
+
+    inside.submit(lambda: asyncio.run(watch())).result()
 
 
 BIG = "".join(
