@@ -6,9 +6,11 @@ gone are ended. The methods block and are called one at a time.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
+from dray.clock import Clock
 from dray.errors import DrayError
 from dray.model import (
     UNPUBLISHED,
@@ -44,6 +46,10 @@ from dray.node.network.linux.port_claims import Claim, Claims
 
 __all__ = ["Balancer"]
 
+# A search of the kernel's connections takes 10 ms to seconds, in which no change is written. After
+# one, ended endpoints are collected for a while: well below the least rest of an address.
+SEARCH_SHARE_MAX: Final = 0.02
+SEARCH_PAUSE_MAX_S: Final = 1.0
 _PEERS: Final = "peers"
 _WATCHED: Final = "watched"
 _PREVIOUS: Final = "~previous"  # sorts after all other owners, which are served first
@@ -52,10 +58,13 @@ _PREVIOUS: Final = "~previous"  # sorts after all other owners, which are served
 class Balancer:
     """The content of dray's table on this node."""
 
-    def __init__(self, config: NetworkConfig, firewall: Firewall, claims: Claims) -> None:
+    def __init__(
+        self, config: NetworkConfig, firewall: Firewall, claims: Claims, clock: Clock
+    ) -> None:
         """Start without services and tasks; nothing is written."""
         self._firewall = firewall
         self._claims = claims
+        self._clock = clock
         self._node_id: NodeId = config.node_id
         self._table = TableState(plan.layout(config))
         self._places: dict[ServiceKey, tuple[str, ...]] = {}
@@ -68,6 +77,7 @@ class Balancer:
         self._deprived: set[ServiceKey] = set()  # of a port that a living service publishes too
         self._changed: set[ServiceKey] = set()  # since their entries were made
         self._ended: set[str] = set()  # addresses whose connections are to be ended
+        self._search_from_s = -math.inf
         self._opened: set[int] = set()  # UDP ports that were published since the last write
         self._previous: PreviousTable | None = None
         self._is_written = False
@@ -127,6 +137,11 @@ class Balancer:
     def gateway(self) -> str:
         """The node's own address in its subnet."""
         return self._table.layout.gateway
+
+    @property
+    def search_at_s(self) -> float:
+        """When a `write` is due that ends connections, monotonic; infinite: there are none."""
+        return self._search_from_s if self._ended else math.inf
 
     def set_task(self, task_id: TaskId, task: AttachedTask | None) -> None:
         """Replace one of the node's tasks, or remove it; not written yet."""
@@ -194,6 +209,8 @@ class Balancer:
     def write(self) -> None:
         """Write what changed, then end the connections to endpoints that have gone.
 
+        Soon after the last search those wait for a write at `search_at_s`.
+
         Raises:
             DrayError: It was not written; call it again.
         """
@@ -223,16 +240,25 @@ class Balancer:
     def _after_writing(self) -> None:
         """End connections; a failure is reported, as the table is written all the same."""
         self._hairpins.allow()
-        self._flow_problem = ""
+        if not self._ended:
+            self._flow_problem = ""
         try:
-            if self._ended:
-                self._firewall.end_flows(self._ended)
-                self._ended.clear()
+            if self._clock.monotonic_s() >= self.search_at_s:
+                self._end_flows()
             if self._opened:
                 self._firewall.end_datagram_flows(self._opened)
                 self._opened.clear()
         except DrayError as error:
             self._flow_problem = f"connections to endpoints that are gone cannot be closed: {error}"
+
+    def _end_flows(self) -> None:
+        begin_s = self._clock.monotonic_s()
+        self._search_from_s = begin_s + SEARCH_PAUSE_MAX_S  # if it fails
+        self._firewall.end_flows(self._ended)
+        self._ended.clear()
+        self._flow_problem = ""
+        end_s = self._clock.monotonic_s()
+        self._search_from_s = end_s + min(SEARCH_PAUSE_MAX_S, (end_s - begin_s) / SEARCH_SHARE_MAX)
 
     def _sync(self) -> None:
         """Make the entries of everything that changed since the last write."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -21,6 +22,7 @@ from dray.node.network.faults import NetworkFaults
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.port_claims import Claims
 from dray.node.network.worker import Worker
+from dray.tasks import first_of
 
 __all__ = ["TableWriter"]
 
@@ -80,7 +82,7 @@ class TableWriter:
         Nothing is written before gossip has told of something, or `write` is called.
         """
         self._config = config
-        balancer = self._balancer = Balancer(config, self._firewall, self._claims)
+        balancer = self._balancer = Balancer(config, self._firewall, self._claims, self._clock)
         for task_id, task in tasks.items():
             balancer.set_task(task_id, task)
         if existing:
@@ -150,8 +152,7 @@ class TableWriter:
         while True:
             view = await self._next_view(discovery, sequence)
             if view is None:
-                await self.write(Balancer.end_handover)
-                self._handover = None
+                await self._write_due()
                 continue
             sequence, self._view = view.sequence, view
             if self._balancer is None:
@@ -165,19 +166,24 @@ class TableWriter:
                 await self._clock.sleep(min(pause_s, WRITE_PAUSE_MAX_S))
 
     async def _next_view(self, discovery: Discovery, sequence: int) -> FactView | None:
-        """Return a newer view; None: the handover has ended before there is one."""
-        if self._handover is None:
+        """Return a newer view; None: a write is due before there is one."""
+        due_at_s = min(
+            math.inf if self._handover is None else self._handover.ends_s,
+            math.inf if self._balancer is None else self._balancer.search_at_s,
+        )
+        if due_at_s == math.inf:
             return await discovery.wait_view(sequence)
-        newer = asyncio.ensure_future(discovery.wait_view(sequence))
-        rest_s = self._handover.ends_s - self._clock.monotonic_s()
-        end = asyncio.ensure_future(self._clock.sleep(rest_s))
-        try:
-            await asyncio.wait({newer, end}, return_when=asyncio.FIRST_COMPLETED)
-            return newer.result() if newer.done() else None
-        finally:
-            newer.cancel()
-            end.cancel()
-            await asyncio.wait({newer, end})
+        rest_s = due_at_s - self._clock.monotonic_s()
+        found = await first_of(discovery.wait_view(sequence), self._clock.sleep(rest_s))
+        return found.get(0)
+
+    async def _write_due(self) -> None:
+        """End the handover, or connections that had to wait."""
+        if self._handover is not None and self._clock.monotonic_s() >= self._handover.ends_s:
+            await self.write(Balancer.end_handover)
+            self._handover = None
+        else:
+            await self.write()
 
     async def _take_view(self, view: FactView) -> None:
         if self._handover is not None and self._config is not None:

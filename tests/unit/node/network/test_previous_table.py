@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import replace
 
+from dray.clock import ManualClock
 from dray.machine.tools import CommandFailed
 from dray.model import Fact, FactKey, FactVersion, Health, Member, MemberState, ServiceKey
 from dray.names import TaskId
@@ -119,7 +120,7 @@ def started() -> tuple[Balancer, WrittenFirewall]:
         node_id(1), "10.0.0.1", LAYOUT.subnet, LAYOUT.range_cidr, LAYOUT.vip_range_cidr
     )
     firewall = WrittenFirewall()
-    balancer = Balancer(config, firewall, Claims())
+    balancer = Balancer(config, firewall, Claims(), ManualClock())
     local = LocalTask(LOCAL, hardware_address(LOCAL), ("shop_default",), may_leave=True)
     balancer.set_task(task_id(7), AttachedTask(ServiceKey("shop", "web"), local))
     balancer.take_over(LISTING)

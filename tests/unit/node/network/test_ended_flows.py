@@ -1,0 +1,123 @@
+"""Connections to ended endpoints are ended at once; in a row, with one search for several."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable, Collection
+
+import pytest
+
+from dray.clock import ManualClock
+from dray.errors import Unavailable
+from dray.log import get_logger
+from dray.model import FactView
+from dray.node.gossip.core.facts.store import FactStore
+from dray.node.interfaces import NetworkConfig
+from dray.node.network import table_writer
+from dray.node.network.balancer import SEARCH_PAUSE_MAX_S
+from dray.node.network.faults import NetworkFaults
+from dray.node.network.linux.hairpins import Hairpins
+from dray.node.network.linux.port_claims import Claims
+from tests.unit.node.network.builders import LAYOUT, node_id
+from tests.unit.node.network.test_previous_table import WrittenFirewall, heard
+
+A, B, C, D = (f"10.192.4.{number}" for number in (3, 4, 5, 6))
+STEP_S = 0.3  # longer than the pause between two writes
+
+
+class SlowClock(ManualClock):
+    """A clock that also moves while a search blocks."""
+
+    blocked_s = 0.0
+
+    def monotonic_s(self) -> float:
+        """Return the virtual time."""
+        return super().monotonic_s() + self.blocked_s
+
+
+class Node(WrittenFirewall):
+    """All that a table writer needs: firewall, worker and gossip."""
+
+    def __init__(self) -> None:
+        """Know of nothing."""
+        super().__init__()
+        self.clock = SlowClock()
+        self.faults = NetworkFaults(self.clock, get_logger(__name__))
+        self.searches: list[set[str]] = []
+        self.is_broken = False
+        self._store = FactStore()
+        self._views: asyncio.Queue[FactView] = asyncio.Queue()
+        self._version = 0
+
+    def end_flows(self, addresses: Collection[str]) -> None:
+        """Take as long as on a busy machine."""
+        if self.is_broken:
+            raise Unavailable("no netlink")
+        self.clock.blocked_s += 0.1
+        self.searches.append(set(addresses))
+
+    async def run(self, call: Callable[[], None]) -> None:
+        """Do a worker's call in place."""
+        call()
+
+    async def wait_view(self, _: int) -> FactView:
+        """Return what `serve` has made."""
+        return await self._views.get()
+
+    async def serve(self, *addresses: str) -> None:
+        """Let gossip tell of these endpoints, and let them be written."""
+        self._version += 1
+        heard(self._store, 2, *addresses, version=self._version)
+        self._views.put_nowait(self._store.view())
+        await self.clock.advance(STEP_S)
+
+
+@contextlib.asynccontextmanager
+async def following(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
+    """Give a node whose table leads to four endpoints."""
+    node = Node()
+    monkeypatch.setattr(table_writer, "Firewall", lambda: node)
+    monkeypatch.setattr(Hairpins, "allow", lambda _: None)
+    writer = table_writer.TableWriter(Claims(), node, node.faults, node.clock, 0.0)
+    ranges = (LAYOUT.subnet, LAYOUT.range_cidr, LAYOUT.vip_range_cidr)
+    await writer.start(NetworkConfig(node_id(1), "10.0.0.1", *ranges), {}, "")
+    async with asyncio.TaskGroup() as group:
+        loop = group.create_task(writer.follow(node))
+        await node.serve(A, B, C, D)
+        yield node
+        loop.cancel()
+
+
+async def test_the_table_does_not_wait_for_the_search(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The search comes without further news."""
+    async with following(monkeypatch) as node:
+        for left in ((B, C, D), (C, D), (D,)):
+            await node.serve(*left)
+            assert node.served() == [*left]
+            assert node.searches == [{A}]
+        await node.clock.advance(SEARCH_PAUSE_MAX_S)
+        assert node.searches == [{A}, {B, C}]
+        assert node.clock.sleeper_count == 0
+
+
+async def test_an_address_that_is_back_keeps_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They may be new ones."""
+    async with following(monkeypatch) as node:
+        for left in ((B, C, D), (C, D), (B, C, D)):
+            await node.serve(*left)
+        await node.clock.advance(2 * SEARCH_PAUSE_MAX_S)
+        assert node.searches == [{A}]
+
+
+async def test_a_failed_search_is_a_fault_until_one_works(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is tried again, and other writes meanwhile do not hide it."""
+    async with following(monkeypatch) as node:
+        node.is_broken = True
+        await node.serve(B, C, D)
+        await node.serve(C, D)
+        assert node.faults.has("table")
+        node.is_broken = False
+        await node.clock.advance(SEARCH_PAUSE_MAX_S)
+        assert node.searches == [{A, B}]
+        assert not node.faults.has("table")
