@@ -76,23 +76,34 @@ def docker(host: Host, *arguments: str) -> str:
 def last_start_s(hosts: Sequence[Host], replicas: int, filters: Mapping[str, str]) -> float:
     """Return when the last of so many containers started (wall clock), by the engines' records."""
 
-    def starts() -> list[int]:
-        found = [host.docker.api.containers(filters=dict(filters), quiet=True) for host in hosts]
+    def running() -> list[tuple[Host, str]]:
         return [
-            started_ns(host.docker.api.inspect_container(each["Id"]))
-            for host, containers in zip(hosts, found, strict=True)
-            for each in containers
+            (host, each["Id"])
+            for host in hosts
+            for each in host.docker.api.containers(filters=dict(filters), quiet=True)
         ]
 
-    def count() -> int:
-        return sum(len(host.docker.api.containers(filters=dict(filters))) for host in hosts)
+    wait_for(lambda: len(running()) >= replicas, "all are started", deadline_s=LIMIT_S, poll_s=0.2)
+    return latest_start_s(running())
 
-    wait_for(lambda: count() >= replicas, "all are started", deadline_s=LIMIT_S, poll_s=0.2)
-    return max(starts()) / 1e9
+
+def latest_start_s(containers: Sequence[tuple[Host, str]]) -> float:
+    """Return when the last of some containers had started (wall clock).
+
+    By the engines' events: in newer ones `StartedAt` is the beginning of a start, which may take
+    seconds more. An engine keeps only its last 256 events, but the last start is among them.
+    """
+    times_ns = [started_ns(host.docker.api.inspect_container(name)) for host, name in containers]
+    names = {name for _, name in containers}
+    span = {"since": min(times_ns) // 10**9, "until": time.time()}
+    for host in {host.index: host for host, _ in containers}.values():
+        events = host.docker.api.events(**span, filters={"event": "start"}, decode=True)
+        times_ns += [each["timeNano"] for each in events if each["Actor"]["ID"] in names]
+    return max(times_ns) / 1e9
 
 
 def started_ns(inspected: Mapping[str, Any]) -> int:
-    """Return when a container started, by its engine's record."""
+    """Return a container's `StartedAt`."""
     at_ns = unix_ns_from_text(inspected["State"]["StartedAt"])
     assert at_ns is not None, inspected["State"]
     return at_ns

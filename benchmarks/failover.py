@@ -31,6 +31,7 @@ from typing import Any, Final
 
 import dns.message
 
+from benchmarks.deploy import latest_start_s
 from benchmarks.figures import NEVER, shown, summary
 from benchmarks.name_watch import Asker, host_itself
 from benchmarks.told import about
@@ -94,14 +95,6 @@ def unix_s(text: str) -> float:
     return datetime.datetime.fromisoformat(f"{text.rstrip('Z')[:26]}+00:00").timestamp()
 
 
-def last_start_s(containers: Sequence[tuple[Host, str]]) -> float:
-    """Return when the last of some containers started (wall clock)."""
-    return max(
-        unix_s(host.docker.api.inspect_container(name)["State"]["StartedAt"])
-        for host, name in containers
-    )
-
-
 def start_probes(askers: Sequence[Asker], name: str, dead: Sequence[str]) -> list[Process]:
     """Start asking name servers for a name until they forget addresses; return when all do."""
     query = dns.message.make_query(name, "A").to_wire().hex()
@@ -134,7 +127,7 @@ def lose(
         deadline_s=LIMIT_S,
         poll_s=POLL_S,
     )
-    moved_s = last_start_s(elsewhere()) - began_unix_s
+    moved_s = latest_start_s(elsewhere()) - began_unix_s
     said = [probe.communicate()[0].split() for probe in probes]
     return {
         "moved_s": moved_s,

@@ -1,8 +1,9 @@
 """Measures what people feel every day: dray, Docker Swarm and the engines in turn.
 
 `python -m benchmarks.everyday [--only ROW…] [--ways WAY…] [--turns N] [--into FILE]` (as root)
-has five hosts of the lab, three of them managers, and runs only one way at a time on them. dray's
-cluster is made by `dray init` and `dray join`. 20 replicas and a single one run meanwhile. Rows:
+has five hosts of the lab, three of them managers, and runs only one way at a time on them; with
+`--release sid` they have that Debian release's engine, etcd and Python. dray's cluster is made by
+`dray init` and `dray join`. 20 replicas and a single one run meanwhile. Rows:
 
 - *deploy*: from the command to the start of the last of 1, 20 and 100 replicas, by the engines'
   records; see `benchmarks.deploy`. The engines alone: `docker run`, eight at a time.
@@ -41,6 +42,7 @@ from tests.e2e.cluster import Cluster
 from tests.e2e.joined import formed_cluster
 from tests.lab import Lab
 from tests.lab.etcd import EtcdCluster
+from tests.lab.releases import SUITES
 
 HOSTS: Final = 5
 ROWS: Final = ("deploy", "idle", "crash", "update", "worker", "leader")
@@ -57,10 +59,10 @@ def plain_cluster(lab: Lab) -> Cluster:
 
 
 @contextlib.contextmanager
-def made(names: Collection[str], *, is_plain: bool) -> Iterator[dict[str, Way]]:
+def made(names: Collection[str], *, is_plain: bool, release: str = "") -> Iterator[dict[str, Way]]:
     """Give the ways by name; none of them runs."""
     # Swarm does not bear live-restore.
-    with Lab.up(HOSTS, engine={"live-restore": False}) as lab:
+    with Lab.up(HOSTS, engine={"live-restore": False}, releases=[release] * HOSTS) as lab:
         deploy.make_bridges(lab.hosts)
         found: dict[str, Way] = {}
         if "dray" in names:
@@ -124,12 +126,17 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=5)
     parser.add_argument("--into", type=Path, metavar="FILE", help="results that turns are added to")
     parser.add_argument("--plain", action="store_true", help="dray without certificates")
+    parser.add_argument("--release", choices=SUITES, default="", help="of Debian, for all hosts")
     given = parser.parse_args()
     told = about("everyday")
     keep = keeper(given.into, told)
     found: list[Turn] = []
     # What was measured until then counts.
-    with contextlib.suppress(KeyboardInterrupt), made(given.ways, is_plain=given.plain) as ways:
+    with (
+        contextlib.suppress(KeyboardInterrupt),
+        made(given.ways, is_plain=given.plain, release=given.release) as ways,
+    ):
+        told["engine"] = next(iter(ways.values())).hosts[0].docker.version()["Version"]
         for turn in measure(ways, given.only, given.turns, str(told["commit"])):
             found.append(turn)
             print(json.dumps(turn.as_json()), file=sys.stderr, flush=True)

@@ -6,12 +6,15 @@ among all: on a machine of its own each would pay for them alone.
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
-__all__ = ["alone_bytes", "pages_of"]
+import psutil
+
+__all__ = ["alone_bytes", "pages_of", "shared_bytes"]
 
 MAPPING: Final = re.compile(r"[0-9a-f]+-[0-9a-f]+ \S+ (\S+) (\S+) (\d+)\s*(.*)")
 
@@ -29,6 +32,15 @@ def alone_bytes(pids: Collection[int]) -> int:
         for part, size_bytes in mapped.items():
             files[part] = max(files.get(part, 0), size_bytes)
     return own + sum(files.values())
+
+
+def shared_bytes(pids: Collection[int]) -> int:
+    """Return the PSS of processes, in which all hosts share the pages of files."""
+    found = 0
+    for pid in pids:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            found += psutil.Process(pid).memory_full_info().pss
+    return found
 
 
 def pages_of(smaps: str) -> tuple[int, dict[tuple[str, ...], int]]:

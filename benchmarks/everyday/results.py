@@ -34,8 +34,10 @@ SHOWN: Final[tuple[tuple[str, str, str], ...]] = (
     ("idle", "manager_mib", "a manager at rest: MiB"),
     ("idle", "manager_etcd_mib", "… its etcd"),
     ("idle", "manager_engine_mib", "… its engine"),
+    ("idle", "manager_pss_mib", "… PSS without them, files shared by five hosts"),
     ("idle", "worker_mib", "a worker at rest: MiB"),
     ("idle", "worker_engine_mib", "… its engine"),
+    ("idle", "worker_pss_mib", "… PSS without it, files shared by five hosts"),
 )
 
 

@@ -15,7 +15,7 @@ from typing import Final
 from docker.models.containers import Container
 
 from benchmarks import deploy, failover
-from benchmarks.everyday.memory import alone_bytes
+from benchmarks.everyday.memory import alone_bytes, shared_bytes
 from benchmarks.everyday.ways import MANAGERS, REPLICAS, Cluster, Dray, Swarm, Way, containers
 from benchmarks.figures import NEVER
 from benchmarks.name_watch import RESOLVE, Asker, container_of
@@ -116,6 +116,7 @@ def idle(way: Cluster) -> Run:
                 continue
             name = f"{role}_{part}".rstrip("_")
             run[f"{name}_mib"] = statistics.mean(alone_bytes(each) / 2**20 for each in pids)
+            run[f"{name}_pss_mib"] = statistics.mean(shared_bytes(each) / 2**20 for each in pids)
             run[f"{name}_cpu_percent"] = statistics.mean(
                 percent * sum(cpu_s(pid) - used[pid] for pid in each) for each in pids
             )
@@ -147,7 +148,7 @@ def update(way: Cluster) -> Run:
     # Seldom: asking five engines takes processor time from the update, whose end they record.
     wait_for(is_replaced, "all are replaced", deadline_s=LIMIT_S, poll_s=1.0)
     own_s, machine_s = sum(map(cpu_s, own)) - own_s, _machine_cpu_s() - machine_s
-    replaced_s = failover.last_start_s(new()) - began_s
+    replaced_s = deploy.latest_start_s(new()) - began_s
     during = counted(client)
     command.join()
     return {
