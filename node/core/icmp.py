@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import struct
 from typing import Final
 
@@ -38,4 +37,4 @@ def echo_reply(packet: bytes, identifier: int) -> tuple[str, int]:
     kind, _, _, said, sequence = _HEADER.unpack_from(packet, length)
     if kind != _REPLY or said != identifier:
         return "", 0
-    return str(ipaddress.IPv4Address(packet[12:16])), sequence
+    return "{}.{}.{}.{}".format(*packet[12:16]), sequence

@@ -25,7 +25,7 @@ class Echoes:
     def __init__(self, own_host: str) -> None:
         """Send from the address at which this node gossips."""
         self._identifier = int.from_bytes(os.urandom(2))
-        self._sequence = 0
+        self._request = echo_request(self._identifier, 0)  # a late reply counts as well
         self._connected = ""
         self._socket = _opened(own_host)
 
@@ -33,12 +33,11 @@ class Echoes:
         """Send a request."""
         if self._socket is None:
             return
-        self._sequence = (self._sequence + 1) & 0xFFFF
         with contextlib.suppress(OSError):  # no carrier or no route is silence as well
             if host != self._connected:
                 self._socket.connect((host, 0))  # the kernel leaves out other machines' packets
                 self._connected = host
-            self._socket.send(echo_request(self._identifier, self._sequence))
+            self._socket.send(self._request)
 
     def has_answered(self, host: str) -> bool:
         """Return whether a reply of this host has come since the last call."""
