@@ -120,6 +120,8 @@ def adopted(
     elif container is None or _attempt(container) < state.attempt:
         return _without_container(state, rules, now, is_reboot=is_reboot)
     if container.state is ContainerState.EXITED:
+        if state.state is AttemptState.CREATING:  # a start does not wait for the disk
+            state = replace(state, state=AttemptState.STARTING)
         ended = replace(ended_event(container, is_reboot=is_reboot), has_lapsed=has_lapsed)
         return step(replace(state, container_id=container.container_id), ended, rules, now)
     return _with_container(state, container, rules, now)

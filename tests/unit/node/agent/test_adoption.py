@@ -49,6 +49,8 @@ def adopt(
         (S.CREATING, None, S.CREATING),
         (S.CREATING, a_container(C.CREATED), S.CREATING),
         (S.CREATING, a_container(C.RUNNING), S.CREATING),
+        (S.CREATING, a_container(C.EXITED), S.FAILED),
+        (S.CREATING, a_container(C.EXITED, exit_code=0), S.COMPLETED),
         (S.STARTING, a_container(C.CREATED), S.STARTING),
         (S.STARTING, a_container(C.RUNNING), S.STARTING),
         (S.STARTING, a_container(C.EXITED), S.FAILED),
