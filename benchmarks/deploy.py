@@ -95,7 +95,7 @@ def latest_start_s(containers: Sequence[tuple[Host, str]]) -> float:
     """
     times_ns = [started_ns(host.docker.api.inspect_container(name)) for host, name in containers]
     names = {name for _, name in containers}
-    span = {"since": min(times_ns) // 10**9, "until": time.time()}
+    span: dict[str, Any] = {"since": min(times_ns) // 10**9, "until": time.time()}
     for host in {host.index: host for host, _ in containers}.values():
         events = host.docker.api.events(**span, filters={"event": "start"}, decode=True)
         times_ns += [each["timeNano"] for each in events if each["Actor"]["ID"] in names]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+from functools import partial
 
 import pytest
 
@@ -20,7 +21,7 @@ def test_a_reply_counts_once_and_for_who_asked() -> None:
     ):
         for host in ("127.0.0.2", "127.0.0.3"):
             one.ask(host)
-            wait_for(lambda host=host: one.has_answered(host), "the reply")
+            wait_for(partial(one.has_answered, host), "the reply")
             assert not one.has_answered(host)
             assert not other.has_answered(host)
 

@@ -9,10 +9,11 @@ from tests.simulation.gossip.cluster import GossipCluster, node_id_of
 from tests.simulation.gossip.large import large_cluster
 
 
-def states(cluster: GossipCluster, name: str) -> set[MemberState]:
+def states(cluster: GossipCluster, name: str) -> set[MemberState | None]:
     """Return what the other running nodes hold one to be."""
     views = [cluster.view(each) for each in cluster.running() if each != name]
-    return {view.member(node_id_of(name)).state for view in views}
+    members = (view.member(node_id_of(name)) for view in views)
+    return {member.state if member else None for member in members}
 
 
 def settled(size: int, seed: int, *, has_echoes: bool = True) -> GossipCluster:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import random
+from typing import Any
 
 import pytest
 
@@ -67,7 +68,7 @@ def test_silence_is_told_once_after_steady_replies(replies: str, expected: list[
 @pytest.mark.parametrize(
     "change", [{"node_id": node_id("b")}, {"life": 2}, {"address": "10.0.0.3"}]
 )
-def test_replies_of_one_machine_say_nothing_of_another(change: dict[str, object]) -> None:
+def test_replies_of_one_machine_say_nothing_of_another(change: dict[str, Any]) -> None:
     """The new neighbour may be behind a firewall."""
     link = Link()
     pulse = Pulse(link)

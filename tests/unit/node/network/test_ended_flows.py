@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Collection
+from typing import Any
 
 import pytest
 
@@ -76,7 +77,7 @@ class Node(WrittenFirewall):
 @contextlib.asynccontextmanager
 async def following(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     """Give a node whose table leads to four endpoints."""
-    node = Node()
+    node: Any = Node()
     monkeypatch.setattr(table_writer, "Firewall", lambda: node)
     monkeypatch.setattr(Hairpins, "allow", lambda _: None)
     writer = table_writer.TableWriter(Claims(), node, node.faults, node.clock, 0.0)
