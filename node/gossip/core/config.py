@@ -49,6 +49,7 @@ class Parameters:
 
     A member that dies is probed after 0.6 · `probe_period_s` on average, suspected 0.4 to 0.9 s
     later, and dead `suspicion_s` + 0.4 s after that: about 2.7 s, whatever the number of members.
+    Where ICMP passes, a machine that dies is probed after 0.25 s (`members.pulse`).
 
     Attributes:
         probe_period_s: One member is probed in each. Longer: slower detection, less traffic.
