@@ -181,7 +181,7 @@ def table(address: str) -> Figures:
         for fact in facts_of(service, 1):
             store.merge(fact, 0.0)
     firewall = TimedFirewall()
-    balancer = Balancer(config(address, NODES), firewall, claims, SystemClock())
+    balancer = Balancer(config(address, NODES), firewall, claims)
 
     def begin() -> None:
         balancer.set_view(store.view())

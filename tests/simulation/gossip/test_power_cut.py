@@ -51,3 +51,17 @@ def test_a_daemon_that_ends_on_a_running_machine_hastens_no_probe() -> None:
     cluster.world.kill(cluster.host("n1"))
     cluster.world.run_for(5.0)
     assert not any(cluster.core(name).counted()["hastened"] for name in cluster.running())
+
+
+@pytest.mark.parametrize("number", range(8))
+def test_a_node_that_is_cut_off_does_not_hasten_to_accuse_its_neighbour(number: int) -> None:
+    """All would hear of it when the link is back, and spare a machine that is well."""
+    cluster = settled(5, number)
+    own, others = [cluster.host("n1")], [cluster.host(name) for name in cluster.names]
+    before = cluster.core("n1").counted()
+    cluster.world.cut(own, others)
+    cluster.world.cut(others, own)
+    cluster.world.run_for(0.7)
+    after = cluster.core("n1").counted()
+    in_turn = after["probes"] - before["probes"] - after["hastened"]
+    assert after["suspicions"] <= in_turn

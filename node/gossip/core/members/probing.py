@@ -52,6 +52,7 @@ class _Probe:
     life: int
     sent_at_s: float
     timeout_s: float
+    is_hastened: bool = False
     asked: int = 0
     nacks: int = 0
     is_vouched: bool = False
@@ -141,9 +142,9 @@ class Probing:
             return
         if node_id != self._out.identity.node_id and node_id not in self._probes:
             self._counts.hastened += 1
-            self._probe(member, now_s)
+            self._probe(member, now_s, is_hastened=True)
 
-    def _probe(self, member: Member, now_s: float) -> None:
+    def _probe(self, member: Member, now_s: float, *, is_hastened: bool = False) -> None:
         if len(self._probes) >= PROBES_MAX:
             return
         parameters = self._parameters
@@ -151,7 +152,7 @@ class Probing:
             member.node_id, parameters.probe_timeout_min_s, parameters.probe_timeout_max_s
         )
         timeout_s *= self._awareness.scale
-        probe = _Probe(self._out.next_sequence(), member.life, now_s, timeout_s)
+        probe = _Probe(self._out.next_sequence(), member.life, now_s, timeout_s, is_hastened)
         self._probes[member.node_id] = probe
         self._counts.probes += 1
         self._out.send_to_member(member, Ping(probe.sequence, member.node_id))
@@ -193,6 +194,8 @@ class Probing:
                 self._doubt(member, contact.missed, now_s)
             return
         self._counts.unanswered += 1
+        if probe.is_hastened and probe.asked and not probe.nacks:
+            return  # all are silent: it is rather this node that is cut off
         if not probe.nacks:  # one helper's word is enough: what this node sends and hears arrives
             self._awareness.add(probe.asked)
         self._suspicions.accuse(member, probe.reach, now_s)
