@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from dray.clock import Clock
+from dray.clock import Clock, SystemClock
 from dray.errors import DrayError
 from dray.model import (
     UNPUBLISHED,
@@ -59,12 +59,12 @@ class Balancer:
     """The content of dray's table on this node."""
 
     def __init__(
-        self, config: NetworkConfig, firewall: Firewall, claims: Claims, clock: Clock
+        self, config: NetworkConfig, firewall: Firewall, claims: Claims, clock: Clock | None = None
     ) -> None:
         """Start without services and tasks; nothing is written."""
         self._firewall = firewall
         self._claims = claims
-        self._clock = clock
+        self._clock = clock or SystemClock()
         self._node_id: NodeId = config.node_id
         self._table = TableState(plan.layout(config))
         self._places: dict[ServiceKey, tuple[str, ...]] = {}
