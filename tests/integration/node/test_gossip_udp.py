@@ -7,6 +7,7 @@ import contextlib
 import errno
 import random
 import socket
+from collections import Counter
 from collections.abc import AsyncIterator
 
 import pytest
@@ -15,10 +16,12 @@ from dray.errors import InvalidRequest, Unavailable
 from dray.model import FactKey, FactView, GossipKey, MemberState, ReachKind
 from dray.node.gossip.core.config import Identity, Parameters
 from dray.node.gossip.core.interface import Address, Effect, Join, Leave, MemberChanged, PublishFact
+from dray.node.gossip.core.members.pulse import STEADY_BEATS
 from dray.node.gossip.core.swim import SwimCore
 from dray.node.gossip.core.wire.sealing import Sealer
 from dray.node.gossip.io import sockets
 from dray.node.gossip.io.driver import Driver
+from dray.node.gossip.io.echoes import Echoes
 from tests.lab.ports import free_port
 from tests.lab.wait import until
 from tests.simulation.gossip.cluster import CLUSTER_ID, node_id_of
@@ -214,3 +217,21 @@ async def test_a_connection_that_the_own_loop_came_too_late_for_is_no_silence() 
     with socket.create_server(("127.0.0.1", 0)) as listening:
         to = Address("127.0.0.1", listening.getsockname()[1])
         assert await sockets.probe(to, b"x", 0.0) == (ReachKind.ACCEPTED, b"")
+
+
+async def test_the_driver_probes_a_neighbour_whose_kernel_falls_silent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """No loopback address can lose power, so the replies are played; it answers, and stays."""
+    replies: Counter[int] = Counter()
+
+    def has_answered(echoes: Echoes, _: str) -> bool:
+        replies[id(echoes)] += 1
+        return replies[id(echoes)] % (2 * STEADY_BEATS) <= STEADY_BEATS
+
+    monkeypatch.setattr(Echoes, "has_answered", has_answered)
+    async with three_nodes(KEY) as nodes:
+        await until(lambda: all(node.core.counted()["hastened"] for node in nodes))
+        await until(
+            lambda: all(n.holds(name) is MemberState.ALIVE for n in nodes for name in "abc")
+        )
