@@ -32,6 +32,7 @@ from dray.names import TaskId
 from dray.node.interfaces import Attached, AttachRefused, Discovery, NetworkConfig, NetworkPeer
 from dray.node.network.balancer import Balancer
 from dray.node.network.core.check_interval import CheckInterval
+from dray.node.network.core.loose_links import LOOSE_S
 from dray.node.network.core.observed import Observed, strays, unbridged_links
 from dray.node.network.core.plan import (
     Plan,
@@ -59,7 +60,6 @@ from dray.node.runtime.interface import ContainerNetwork
 __all__ = ["CHECK_PERIOD_S", "MachineNetwork", "ResolvConf"]
 
 CHECK_PERIOD_S: Final = 30.0  # between two checks of the machine while nothing changes
-STRAY_AFTER_S: Final = 0.5  # a starting container has its interface in the bridge by then
 PASSES_MAX: Final = 4  # of checking and repairing: a later one sees what an earlier one made
 LOGGED_MAX: Final = 32  # repairs of one pass that are logged
 
@@ -211,8 +211,8 @@ class MachineNetwork:
         """
         loose = unbridged_links(observed.links)
         if loose:
-            await self._clock.sleep(STRAY_AFTER_S)
-            self._waited_s += STRAY_AFTER_S
+            await self._clock.sleep(LOOSE_S)
+            self._waited_s += LOOSE_S
             if await self._machine.run(kernel.are_still_unbridged, loose):
                 return await self._engine.container_ends()
         return ()
