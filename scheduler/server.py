@@ -62,7 +62,7 @@ from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import AUTHORITY, content_key
 from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord
 from dray.scheduler.store.etcd import EtcdLimits, EtcdStore, Login
-from dray.scheduler.store.etcd.follow import all_answer, follow_members
+from dray.scheduler.store.etcd.follow import all_answer, current_status, follow_members
 from dray.scheduler.store.etcd.members import EtcdMembers
 from dray.scheduler.store.interface import Store
 from dray.scheduler.store.mirror import Mirror
@@ -293,7 +293,7 @@ class Server:
             return client_channel(address, own, insecure=settings.insecure)
 
         has_store = certificates is not None and certificates.has_store
-        remove_member = self._remove_member if has_store and self._etcd_files else None
+        runs_store = has_store and self._etcd_files is not None
         environment = Environment(
             memory.scheduler_id,
             __version__,
@@ -312,8 +312,9 @@ class Server:
             certificates,
             tuple(str(url) for url in settings.etcd if not is_loopback(url.address.host)),
             await asyncio.to_thread(_is_replaceable, settings.secrets_key),
-            remove_member,
+            self._remove_member if runs_store else None,
             lambda: b"" if self._etcd_tls is None else self._etcd_tls.cert,
+            (lambda: current_status(parts.store, settings.etcd[0].address)) if runs_store else None,
         )
         api = ClusterService(environment, channel_to)
         api.add_to(bound.server)

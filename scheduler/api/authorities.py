@@ -67,7 +67,7 @@ class Authorities:
         observed = self._observed()
         caller = Identity.parse(request.header.caller)
         name = caller.name if caller else ""
-        members = (await self._environment.store.status()).members
+        members = (await self._environment.store_status()).members
         away = tuple(each.address for each in members if not each.healthy)
 
         def draft(snapshot: Snapshot, call: Call) -> Draft:

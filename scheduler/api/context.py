@@ -19,7 +19,7 @@ from dray.scheduler.api.core.state import State
 from dray.scheduler.planning.placement import PlacementRules
 from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.store.interface import Store
+from dray.scheduler.store.interface import Store, StoreStatus
 from dray.scheduler.store.mirror import Mirror
 from dray.views import ResponseHeader
 
@@ -56,6 +56,8 @@ class Environment:
         remove_member: Takes a machine's etcd out of the store; None: etcd is not dray's to run.
         shown_to_store: Returns the certificate that this machine shows to etcd, and those beside
             it, PEM; empty: none.
+        current_status: Asks etcd which servers it has, and them how they are; None: they are those
+            of the settings.
     """
 
     scheduler_id: SchedulerId
@@ -77,6 +79,11 @@ class Environment:
     writes_keys: bool = True
     remove_member: Callable[[str], Awaitable[object]] | None = None
     shown_to_store: Callable[[], bytes] = bytes
+    current_status: Callable[[], Awaitable[StoreStatus]] | None = None
+
+    async def store_status(self) -> StoreStatus:
+        """Return the status of every server of the store; one that is silent is reported."""
+        return await (self.current_status or self.store.status)()
 
     @property
     def runs_store(self) -> bool:

@@ -61,7 +61,7 @@ class SecretsKeyCalls:
         """Forget all keys but the one that seals, once no manager needs another one."""
         managers: tuple[str, ...] = ()
         if self._environment.runs_store:
-            servers = (await self._environment.store.status()).members
+            servers = (await self._environment.store_status()).members
             managers = tuple(parse_host_port(each.address).host for each in servers)
 
         def draft(snapshot: Snapshot, _: Call) -> Draft:

@@ -94,7 +94,7 @@ class Reads:
 
     async def get_status(self, request: cluster_pb2.GetStatusRequest) -> Answer:
         """Return the health of the cluster."""
-        store = await self._environment.store.status()
+        store = await self._environment.store_status()
         full_here = await asyncio.to_thread(self._environment.full_etcd_disk)
         state = self._states.current()
         servers = etcd_statuses(

@@ -15,11 +15,13 @@ from dray.clock import Clock
 from dray.errors import DrayError
 from dray.scheduler.store.etcd.members import EtcdMember, EtcdMembers
 from dray.scheduler.store.etcd.store import EtcdStore
+from dray.scheduler.store.interface import StoreStatus
 from dray.tls import Tls
 
-__all__ = ["addresses_of", "all_answer", "follow_members"]
+__all__ = ["addresses_of", "all_answer", "current_status", "follow_members"]
 
 _EVERY_S: Final = 5.0
+_LISTED_WITHIN_S: Final = 2.0  # a leader that has lost its majority learns it a moment later
 
 
 def addresses_of(members: Iterable[EtcdMember], first: HostPort) -> tuple[HostPort, ...]:
@@ -55,6 +57,29 @@ async def all_answer(store: EtcdStore, tls: Tls | None) -> bool:
     return all(each.healthy for each in (await store.status()).members)
 
 
+async def current_status(store: EtcdStore, first: HostPort) -> StoreStatus:
+    """Return the status of the servers that there are now, also of one that has just joined.
+
+    While etcd has no leader nobody can list them: then it is that of the servers last known.
+
+    Args:
+        store: The client; it goes on with those servers.
+        first: This machine's server.
+    """
+    status = await store.status()
+    if not any(each.is_leader for each in status.members):
+        return status
+    try:
+        async with asyncio.timeout(_LISTED_WITHIN_S):
+            found = addresses_of(await store.members(), first)
+    except (DrayError, TimeoutError):
+        return status
+    if not found or [*map(str, found)] == [each.address for each in status.members]:
+        return status
+    await store.know(found)
+    return await store.status()
+
+
 async def follow_members(
     first: HostPort,
     tls: Callable[[], Tls | None],
@@ -85,8 +110,8 @@ async def follow_members(
                 found = ()
             known = found or known
             for store in tuple(stores()):
-                if store.addresses != known:
-                    await asyncio.shield(store.know(known))
+                if found and store.addresses != found:
+                    await asyncio.shield(store.know(found))
             await clock.sleep(_EVERY_S)
     finally:
         if members is not None:

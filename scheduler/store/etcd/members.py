@@ -28,7 +28,7 @@ from dray.scheduler.store.etcd.errors import UNHEALTHY
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import Tls
 
-__all__ = ["EtcdMember", "EtcdMembers", "cluster_text"]
+__all__ = ["EtcdMember", "EtcdMembers", "cluster_text", "list_members"]
 
 _T = TypeVar("_T")
 
@@ -99,6 +99,12 @@ def cluster_text(members: Sequence[EtcdMember], peer_url: str, name: str) -> str
     )
 
 
+async def list_members(endpoints: Endpoints) -> tuple[EtcdMember, ...]:
+    """Return all members, over connections that somebody else keeps."""
+    request = pb.MemberListRequest(linearizable=True)
+    return _members((await endpoints.unary(_LIST, request, Effect.NONE)).members)
+
+
 class EtcdMembers:
     """The list of servers of one etcd cluster."""
 
@@ -127,8 +133,7 @@ class EtcdMembers:
 
     async def list(self) -> tuple[EtcdMember, ...]:
         """Return all members."""
-        request = pb.MemberListRequest(linearizable=True)
-        return _members((await self._endpoints.unary(_LIST, request, Effect.NONE)).members)
+        return await list_members(self._endpoints)
 
     async def join(self, name: str, peer_url: str, *, has_data: bool, wait_s: float) -> str:
         """Add a server as a learner, unless it is a member; return its `initial-cluster`.

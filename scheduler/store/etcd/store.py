@@ -30,6 +30,7 @@ from dray.scheduler.store.etcd.calls import (
     NotDone,
     failure_of,
 )
+from dray.scheduler.store.etcd.members import EtcdMember, list_members
 from dray.scheduler.store.etcd.messages import (
     item_of,
     member_of,
@@ -248,6 +249,10 @@ class EtcdStore:
         except grpc.aio.AioRpcError as err:
             return _silent(endpoint, str(failure_of(err, endpoint.address)))
         return member_of(str(endpoint.address), answer), StoreRevision(answer.header.revision)
+
+    async def members(self) -> tuple[EtcdMember, ...]:
+        """Return the servers that etcd has now, also those that this client does not know."""
+        return await list_members(self._endpoints)
 
     @property
     def addresses(self) -> tuple[HostPort, ...]:

@@ -90,20 +90,20 @@ def test_a_manager_that_is_lost_is_replaced(lab_factory: LabFactory) -> None:
     first, _, third = lab.hosts
     with machines(lab) as made:
         _, manager = made.form(managers=3)
-        third.power_off()
 
         def servers() -> int:
             return len(made.json(first, "status")["etcd"])
 
-        wait_for(lambda: servers() == 3, "all servers of etcd are known", deadline_s=30.0)
+        assert servers() == 3
+        third.power_off()
         made.dray(first, "node", "rm", third.name, "--force")
-        wait_for(lambda: servers() == 2, "its server is forgotten", deadline_s=30.0)
+        assert servers() == 2, "its server is forgotten"
 
         third.boot()
         third.exec(["sh", "-c", "rm -rf /etc/dray /var/lib/dray"])
         made.run(third)
         made.join(third, manager, is_manager=True)
-        wait_for(lambda: servers() == 3, "its successor is a server", deadline_s=30.0)
+        assert servers() == 3, "its successor is a server"
         first.exec(["tee", "/run/compose.yaml"], stdin_text=COMPOSE)
         made.dray(first, "up", "-f", "/run/compose.yaml", "--timeout", "60s", PASSWORD=SECRET)
 

@@ -30,6 +30,7 @@ from dray.cli.machine.store.members import (
 from dray.errors import AlreadyExists, DrayError, FailedPrecondition, NotFound
 from dray.ports import STORE_PORT
 from dray.scheduler.store.etcd import EtcdLimits, EtcdStore
+from dray.scheduler.store.etcd.follow import current_status
 from dray.scheduler.store.etcd.members import EtcdMember, EtcdMembers
 from dray.scheduler.store.interface import Committed, Put, Txn
 from dray.tls import Tls
@@ -127,6 +128,37 @@ def test_a_store_grows_to_three_and_outlives_one(three: list[StoreMachine]) -> N
     assert remove_member(first.url, first.tls, "n3")
     assert not remove_member(first.url, first.tls, "n3")
     assert members_of(first).keys() == {"n1", "n2"}
+
+
+@pytest.mark.timeout(180)
+async def test_the_status_is_of_the_servers_of_this_moment(three: list[StoreMachine]) -> None:
+    """Keys are retired by it, so one that has just joined counts, and one just removed does not."""
+    first, second, third = three
+    await asyncio.to_thread(found, first)
+    own = parse_service_url(first.url).address
+    store = EtcdStore([own], await asyncio.to_thread(lambda: first.tls), limits=QUICK)
+
+    async def servers() -> set[str]:
+        status = await current_status(store, own)
+        return {each.address.removesuffix(f":{STORE_PORT}") for each in status.members}
+
+    def add(machine: StoreMachine) -> None:
+        join(first, machine)
+        wait_for(partial(write, machine, "/each"), f"{machine.name} takes writes")
+
+    both = {first.address, second.address}
+    try:
+        assert await servers() == {first.address}
+        await asyncio.to_thread(add, second)
+        assert await servers() == both
+        await asyncio.to_thread(add, third)
+        assert await servers() == {*both, third.address}
+        await asyncio.to_thread(lambda: remove_member(first.url, first.tls, third.name))
+        assert await servers() == both
+        await asyncio.to_thread(second.kill)
+        assert await servers() == both, "without a majority, those last known"
+    finally:
+        await store.close()
 
 
 def test_a_join_that_broke_off_goes_on(three: list[StoreMachine]) -> None:
