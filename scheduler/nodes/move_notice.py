@@ -59,6 +59,8 @@ def _tell(snapshot: Snapshot, move: MoveRecord, streams: NodeStreams, node_id: N
         return False
     record = snapshot.nodes.get(node_id)
     own = {info.advertise_address, record.name if record is not None else ""}
-    is_manager = not own.isdisjoint(scheduler_hosts(snapshot))
+    # The stored role outlasts a scheduler that is restarting just now.
+    has_role = record is not None and record.is_manager
+    is_manager = has_role or not own.isdisjoint(scheduler_hosts(snapshot))
     token = move.manager_token if is_manager else move.token
     return streams.rejoin(node_id, Rejoin(goal, token, is_manager))

@@ -40,23 +40,19 @@ class Streams:
         return True
 
 
-async def test_nodes_are_told_once():
-    """The record goes when all were told; whoever runs `dray secure` waits for that.
-
-    The machine on which it runs gets its settings from the command. Each message starts a
-    `dray join`, so there is one however long the record stays. A manager may be known by its name.
-    """
+async def told(nodes, schedulers):
+    """Return what the nodes are told, once the record has gone."""
     clock, streams = ManualClock(), Streams()
     store = MemoryStore(MemoryData(clock.monotonic_s))
     record = MoveRecord(str(HERE), "worker's", "manager's")
     await store.commit(Txn((), (Put(MOVING, encode(record)),)))
     revision = (await store.get(MOVING)).item.mod_revision
     snapshot = replace(
-        a_snapshot(nodes=[a_node(2), a_node(3)]),
+        a_snapshot(nodes=nodes),
         moving=record,
         schedulers={
             an_id(number): SchedulerRecord(an_id(number), address, "0.1.0")
-            for number, address in ((1, str(HERE)), (2, "N2.example.org:7400"))
+            for number, address in enumerate(schedulers, 1)
         },
         mod_revisions={MOVING: revision},
     )
@@ -66,8 +62,25 @@ async def test_nodes_are_told_once():
     await clock.advance(3.0)
     task.cancel()
     await asyncio.wait({task})
-    assert streams.told == [
+    assert (await store.get(MOVING)).item is None
+    return streams.told
+
+
+async def test_nodes_are_told_once():
+    """The record goes when all were told; whoever runs `dray secure` waits for that.
+
+    The machine on which it runs gets its settings from the command. Each message starts a
+    `dray join`, so there is one however long the record stays. A manager may be known by its name.
+    """
+    assert await told([a_node(2), a_node(3)], [str(HERE), "N2.example.org:7400"]) == [
         (node_id(2), Rejoin(HERE, "manager's", is_manager=True)),
         (node_id(3), Rejoin(HERE, "worker's")),
     ]
-    assert (await store.get(MOVING)).item is None
+
+
+async def test_a_manager_whose_scheduler_is_restarting_stays_one():
+    """As a worker it would lose its scheduler for good."""
+    assert await told([a_node(2, is_manager=True), a_node(3)], [str(HERE)]) == [
+        (node_id(2), Rejoin(HERE, "manager's", is_manager=True)),
+        (node_id(3), Rejoin(HERE, "worker's")),
+    ]
