@@ -138,12 +138,14 @@ class Metrics:
             self._tasks.add(count, action)
 
     def observe_store(self, status: StoreStatus) -> None:
-        """Note size and health of the store's servers."""
+        """Note size and health of the store's servers; others are forgotten."""
+        sizes: dict[Labels, float] = {}
+        health: dict[Labels, float] = {}
         for member in status.members:
-            self._store_bytes.set(member.size_bytes, member.address, "file")
-            self._store_bytes.set(member.size_in_use_bytes, member.address, "in_use")
-            is_well = member.healthy and not member.alarms
-            self._store_healthy.set(float(is_well), member.address)
+            sizes[member.address, "file"] = member.size_bytes
+            sizes[member.address, "in_use"] = member.size_in_use_bytes
+            health[(member.address,)] = float(member.healthy and not member.alarms)
+        self._store_bytes.values, self._store_healthy.values = sizes, health
 
     def observe_scaling(self, found: Mapping[ServiceKey, ServiceScaling]) -> None:
         """Note how services are scaled automatically; others are forgotten."""

@@ -51,3 +51,14 @@ def test_counters_grow_and_gauges_are_replaced() -> None:
     assert sum("scaled_replicas" in name for name in told(metrics)) == 3
     metrics.observe_scaling({})
     assert not any("scaled_replicas" in name for name in told(metrics))
+
+
+def test_a_server_that_was_removed_is_told_of_no_more() -> None:
+    """Its last value would keep an alert firing."""
+    metrics = Metrics()
+    stays, lost = StoreMember("a:1", healthy=True), StoreMember("b:1", healthy=False)
+    metrics.observe_store(StoreStatus((stays, lost), StoreRevision(1)))
+    assert told(metrics)['dray_scheduler_store_healthy{server="b:1"}'] == 0.0
+    metrics.observe_store(StoreStatus((stays,), StoreRevision(2)))
+    assert told(metrics)['dray_scheduler_store_healthy{server="a:1"}'] == 1.0
+    assert not [name for name in told(metrics) if "b:1" in name]
