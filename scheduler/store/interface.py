@@ -220,6 +220,7 @@ class StoreMember:
         quota_bytes: Size at which it refuses writes; 0: unknown (etcd before 3.6).
         alarms: Its alarms, "NOSPACE" …
         problem: Why it did not answer; empty when it did.
+        lacks_leader: It answered, but knows no leader: it can neither read nor write.
     """
 
     address: str
@@ -231,6 +232,7 @@ class StoreMember:
     alarms: tuple[str, ...] = ()
     problem: str = ""
     quota_bytes: int = 0
+    lacks_leader: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,6 +19,7 @@ from dray.views import EtcdStatus
 __all__ = ["etcd_disk_text", "etcd_statuses"]
 
 _FULL: Final = FaultKind.DISK_FULL
+_NO_LEADER: Final = "it has no leader: more than half of the servers must run and reach each other"
 
 
 def etcd_disk_text(where: str, *, is_own: bool) -> str:
@@ -66,12 +67,14 @@ def _status(
         if not disk_problem:
             unit, folder = ("dray-etcd", OWN_FOLDER) if is_own else ("etcd", ETCD_FOLDER)
             problems.append(f"`journalctl -u {unit}` and `df {folder}` there tell more")
+    if member.lacks_leader:
+        problems.append(_NO_LEADER)
     problems += [_alarm_text(alarm, revision) for alarm in member.alarms]
     if backup_problem:
         problems.append(f"the last daily backup failed: {backup_problem}")
     return EtcdStatus(
         member.address,
-        member.healthy and not member.alarms,
+        member.healthy and not member.lacks_leader and not member.alarms,
         member.is_leader,
         member.version,
         member.size_bytes,

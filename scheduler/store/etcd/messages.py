@@ -138,4 +138,5 @@ def member_of(address: str, status: pb.StatusResponse) -> StoreMember:
         size_in_use_bytes=status.db_size_in_use_bytes,
         alarms=tuple(sorted(alarms)),
         quota_bytes=status.db_size_quota_bytes,
+        lacks_leader=status.leader == 0,
     )

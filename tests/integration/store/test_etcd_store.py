@@ -397,6 +397,10 @@ async def test_server_without_quorum_is_noticed(etcd3: EtcdCluster) -> None:
             status = await store.status()
             assert [member.healthy for member in status.members] == [True, False, False]
             assert all(member.problem for member in status.members[1:])
+            state = State(a_snapshot(), TaskIndex(), None, 0.0)
+            left, *_ = etcd_statuses(status, state, "", "")
+            assert not left.is_healthy, "it answers, but can do nothing"
+            assert "no leader" in left.problems[0]
             waiting = asyncio.create_task(_next(watch))
             for index in others:
                 await away(etcd3.resume, index)

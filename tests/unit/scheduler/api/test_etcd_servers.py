@@ -130,6 +130,15 @@ def test_a_server_that_could_not_be_saved_says_so(host: str, here: str, is_told:
     assert found.problems == (("the last daily backup failed: no room",) if is_told else ())
 
 
+def test_a_server_without_a_leader_is_not_healthy() -> None:
+    """It answers questions about itself, and nothing else."""
+    found = status(StoreMember(f"{ADDRESS}:2379", True, lacks_leader=True), a_ready())
+    assert not found.is_healthy
+    assert found.problems == (
+        "it has no leader: more than half of the servers must run and reach each other",
+    )
+
+
 def test_a_database_at_its_quota_comes_with_the_way_out() -> None:
     """Etcd keeps that alarm until somebody disarms it."""
     member = StoreMember(f"{ADDRESS}:2379", True, alarms=("NOSPACE", "CORRUPT"), quota_bytes=7)
