@@ -55,10 +55,10 @@ def test_the_other_manager_joins_again(lab_factory: LabFactory) -> None:
 
 
 def _managers(made: Machines, lab: Lab) -> int:
-    """Return how many servers etcd has, as the first machine's scheduler says; 0: it is silent."""
+    """Return how many servers of etcd are healthy, as the first machine says; 0: it is silent."""
     shown = made.dray(lab.host(1), "status", "--format", "json", check=False)
     servers = json.loads(shown)["etcd"] if shown.startswith("{") else []
-    return len([each for each in servers if not each.get("problem")])
+    return len([each for each in servers if each["is_healthy"]])
 
 
 def _are_ready(made: Machines, lab: Lab) -> bool:
