@@ -131,7 +131,9 @@ def test_a_store_grows_to_three_and_outlives_one(three: list[StoreMachine]) -> N
 
 
 @pytest.mark.timeout(180)
-async def test_the_status_is_of_the_servers_of_this_moment(three: list[StoreMachine]) -> None:
+async def test_the_status_is_of_the_servers_of_this_moment(
+    three: list[StoreMachine], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Keys are retired by it, so one that has just joined counts, and one just removed does not."""
     first, second, third = three
     await asyncio.to_thread(found, first)
@@ -157,6 +159,10 @@ async def test_the_status_is_of_the_servers_of_this_moment(three: list[StoreMach
         assert await servers() == both
         await asyncio.to_thread(second.kill)
         assert await servers() == both, "without a majority, those last known"
+        while not (await store.status()).members[0].lacks_leader:
+            await asyncio.sleep(0.05)
+        monkeypatch.setattr(store, "members", lambda: pytest.fail("asked where nobody can answer"))
+        assert await servers() == both
     finally:
         await store.close()
 

@@ -1,0 +1,57 @@
+"""A manager that has just joined counts, although the store's client does not know it yet."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+
+from dray.access.authority import Authority
+from dray.clock import SystemClock
+from dray.errors import FailedPrecondition
+from dray.model import StoreRevision
+from dray.scheduler.api.context import Environment
+from dray.scheduler.store.interface import StoreMember, StoreStatus
+from tests.contract.client import rig
+from tests.contract.client.test_access import user
+from tests.contract.client.test_authorities import renewed, signing
+
+NEW = "192.0.2.9"
+
+
+@pytest.fixture(name="authority")
+def _authority(monkeypatch):
+    """Let etcd be dray's own, and name a silent server when it is asked."""
+
+    async def current_status():
+        return StoreStatus((StoreMember(f"{NEW}:7404", healthy=False),), StoreRevision(1))
+
+    async def remove_member(name):
+        pytest.fail(f"{name} is removed")
+
+    own = partial(Environment, remove_member=remove_member, current_status=current_status)
+    monkeypatch.setattr(rig, "Environment", own)
+    return Authority.new(SystemClock().unix_s())
+
+
+async def test_the_old_key_of_the_secrets_stays(authority):
+    """The new manager may have no other."""
+    async with (
+        rig.cluster(authority=authority) as made,
+        made.client(tls=user(authority, "root")) as client,
+    ):
+        with pytest.raises(FailedPrecondition, match=NEW):
+            await client.retire_secrets_keys()
+
+
+async def test_the_old_authority_stays(authority):
+    """The new manager's etcd may show a certificate of it."""
+    async with rig.cluster(authority=authority) as made:
+        made.limits = rig.PATIENT
+        made.lead()
+        async with made.client(tls=user(authority, "root")) as client:
+            await client.replace_authority()
+            await signing(made)
+            await renewed(client)
+            with pytest.raises(FailedPrecondition, match=NEW):
+                await client.retire_authorities()
