@@ -76,7 +76,7 @@ async def current_status(store: EtcdStore, first: HostPort) -> StoreStatus:
         return status
     if not found or [*map(str, found)] == [each.address for each in status.members]:
         return status
-    await store.know(found)
+    await asyncio.shield(store.know(found))  # or connections to removed servers may stay open
     return await store.status()
 
 
