@@ -65,7 +65,7 @@ class EtcdStatus:
 
     Attributes:
         endpoint: Its address, as the scheduler was given it.
-        is_healthy: It answered and knows a leader.
+        is_healthy: It answered in time, knows a leader and has no alarm.
         is_leader: It is etcd's own leader.
         version: Its version; empty: it did not answer.
         db_size_bytes: Size of its database.

@@ -56,8 +56,8 @@ class Environment:
         remove_member: Takes a machine's etcd out of the store; None: etcd is not dray's to run.
         shown_to_store: Returns the certificate that this machine shows to etcd, and those beside
             it, PEM; empty: none.
-        current_status: Asks etcd which servers it has, and them how they are; None: they are those
-            of the settings.
+        current_status: Returns the status of the servers that etcd has now; None: the settings
+            name them.
     """
 
     scheduler_id: SchedulerId

@@ -565,7 +565,7 @@ class EtcdStatus(_message.Message):
     endpoint: _builtins.str
     """Its address, as the scheduler was given it."""
     is_healthy: _builtins.bool
-    """It answered within 1 s and knows a leader."""
+    """It answered in time, knows a leader and has no alarm."""
     is_leader: _builtins.bool
     """It is etcd's own leader."""
     version: _builtins.str
