@@ -21,7 +21,7 @@ __all__ = [
     "too_large",
 ]
 
-WIRE_MINOR: Final = 7  # raised with every addition that a peer may want to know of before using it
+WIRE_MINOR: Final = 8  # raised with every addition that a peer may want to know of before using it
 MESSAGE_BYTES_MAX: Final = 4_194_304  # gRPC's own default of what a receiver takes
 PAGE_ITEMS_MAX: Final = 1_000  # items of one page: about 1 MiB of tasks, well below a message
 CHUNK_BYTES_MAX: Final = 65_536  # a piece of output, log line or archive: flow control stays fine
