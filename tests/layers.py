@@ -32,7 +32,7 @@ BIN: Final = Path(sys.executable).parent
 AT_ONCE: Final = 2
 NOTE: Final = "note: "  # how a line begins that is shown although all is well
 MAKE_RELEASES: Final = "import sys; from tests.lab import releases; sys.exit(releases.main())"
-SOURCES: Final = ("dray", "proto", "tests", "benchmarks")  # dray has links to the programs
+SOURCES: Final = ("dray", "proto")  # dray has links to the programs
 SCRIPTS: Final = (
     *("dev.sh", ".ci/run", ".ci/fresh"),
     *(f"packaging/deb/{name}" for name in ("build", "postinst", "prerm")),
