@@ -210,8 +210,9 @@ class VolumeTarget:
         node: The node, by name or id.
         name: Docker's name of it.
         project: Project that it belongs to; empty: dray has not made it. Another one is refused.
-        is_emptied: What it has is removed before anything is copied into it, unless it is in use.
+        is_emptied: The archive replaces all that it has, once verified; refused while it is in use.
         made: How to make it where there is none; set by the scheduler, from the project.
+        is_new: With `is_emptied`: refused if the volume exists.
     """
 
     node: str
@@ -219,6 +220,7 @@ class VolumeTarget:
     project: str = ""
     is_emptied: bool = False
     made: VolumeSpec | None = None
+    is_new: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,6 +233,8 @@ class CopyOptions:
         keep_owner: Keep owner and group of the archive.
         follow_links: Pack what a symbolic link points at, not the link.
         volume: A volume, in place of a container; `path` is that in the volume.
+        is_exact: Read the whole volume with all metadata and a checksum, where the node can.
+        is_manifest: Read the manifest of the whole volume in place of an archive.
     """
 
     target: TaskTarget
@@ -238,6 +242,8 @@ class CopyOptions:
     keep_owner: bool = False
     follow_links: bool = False
     volume: VolumeTarget | None = None
+    is_exact: bool = False
+    is_manifest: bool = False
 
 
 @dataclass(frozen=True, slots=True)

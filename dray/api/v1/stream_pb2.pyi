@@ -451,12 +451,22 @@ class CopyOptions(_message.Message):
     KEEP_OWNER_FIELD_NUMBER: _builtins.int
     FOLLOW_LINKS_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
+    IS_EXACT_FIELD_NUMBER: _builtins.int
+    IS_MANIFEST_FIELD_NUMBER: _builtins.int
     path: _builtins.str
     """Absolute path in the container: the folder to unpack into, or what to pack."""
     keep_owner: _builtins.bool
     """Keep owner and group of the archive."""
     follow_links: _builtins.bool
     """Pack what a symbolic link points at, not the link."""
+    is_exact: _builtins.bool
+    """Read the whole volume from the node's file system, as an archive with all metadata and a
+    checksum. Where that is impossible, and before wire minor 8, the engine's archive is sent.
+    """
+    is_manifest: _builtins.bool
+    """Read the manifest of the whole volume in place of an archive: a line for each file. Ignored
+    before wire minor 8; the first line tells which of both is sent.
+    """
     @_builtins.property
     def target(self) -> Global___TaskTarget:
         """The container."""
@@ -473,10 +483,12 @@ class CopyOptions(_message.Message):
         keep_owner: _builtins.bool = ...,
         follow_links: _builtins.bool = ...,
         volume: Global___VolumeTarget | None = ...,
+        is_exact: _builtins.bool = ...,
+        is_manifest: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["target", b"target", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow_links", b"follow_links", "keep_owner", b"keep_owner", "path", b"path", "target", b"target", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow_links", b"follow_links", "is_exact", b"is_exact", "is_manifest", b"is_manifest", "keep_owner", b"keep_owner", "path", b"path", "target", b"target", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -493,6 +505,7 @@ class VolumeTarget(_message.Message):
     PROJECT_FIELD_NUMBER: _builtins.int
     IS_EMPTIED_FIELD_NUMBER: _builtins.int
     MADE_FIELD_NUMBER: _builtins.int
+    IS_NEW_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """The node, by name or id."""
     name: _builtins.str
@@ -500,7 +513,11 @@ class VolumeTarget(_message.Message):
     project: _builtins.str
     """Name of the project that it belongs to; empty: dray has not made it. Another one is refused."""
     is_emptied: _builtins.bool
-    """What it has is removed before anything is copied into it. Refused while a container mounts it."""
+    """The archive replaces all that it has, once it is unpacked and verified; nodes before wire minor
+    8 empty the volume first. Refused while a container mounts it.
+    """
+    is_new: _builtins.bool
+    """With `is_emptied`: refused if the volume exists. Since wire minor 8."""
     @_builtins.property
     def made(self) -> _spec_pb2.VolumeSpec:
         """How to make it where there is none. Set by the scheduler, from the project."""
@@ -513,10 +530,11 @@ class VolumeTarget(_message.Message):
         project: _builtins.str = ...,
         is_emptied: _builtins.bool = ...,
         made: _spec_pb2.VolumeSpec | None = ...,
+        is_new: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["made", b"made"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_emptied", b"is_emptied", "made", b"made", "name", b"name", "node", b"node", "project", b"project"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_emptied", b"is_emptied", "is_new", b"is_new", "made", b"made", "name", b"name", "node", b"node", "project", b"project"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
