@@ -68,6 +68,7 @@ VERBS: Final[Mapping[str, str]] = {
     "node": "list and manage nodes, or run the node daemon",
     "dns": "show what a node's DNS answers, and why",
     "rebalance": "spread tasks evenly over nodes, or empty some nodes",
+    "failover": "show or set how long a lost node is waited for",
     "cost": "show what projects cost, and which machines can go",
     "config": "check a Compose file, and print it in full",
     "schema": "print the JSON Schema of Compose files, for editors",

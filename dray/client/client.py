@@ -69,6 +69,19 @@ class Client(StreamCalls, LargeCalls):
         """Return which cluster this is, its ranges, limits and versions."""
         return await self._ask(cluster_pb2.GetClusterInfoRequest(), views.GetClusterInfoResponse)
 
+    async def update_cluster(
+        self, write: Write = _ANY, *, failover_delay_s: float | None = None
+    ) -> views.UpdateClusterResponse:
+        """Change settings of the whole cluster.
+
+        Args:
+            write: How it is written.
+            failover_delay_s: How long a node must be down before its tasks are replaced; None:
+                unchanged.
+        """
+        request = cluster_pb2.UpdateClusterRequest(failover_delay_s=failover_delay_s)
+        return await self._write(request, write, views.UpdateClusterResponse)
+
     async def get_status(self) -> views.GetStatusResponse:
         """Return how the cluster is: leader, etcd, nodes by condition, the last round."""
         return await self._ask(cluster_pb2.GetStatusRequest(), views.GetStatusResponse)

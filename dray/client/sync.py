@@ -196,6 +196,7 @@ class SyncClient:
     list_members = _waiting(Client.list_members)
     plan_rebalance = _waiting(Client.plan_rebalance)
     get_rebalancing = _waiting(Client.get_rebalancing)
+    update_cluster = _waiting(Client.update_cluster)
     update_rebalancing = _waiting(Client.update_rebalancing)
     list_events = _waiting(Client.list_events)
     get_usage_history = _waiting(Client.get_usage_history)

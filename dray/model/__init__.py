@@ -32,6 +32,7 @@ __all__ = [
     "DURATIONS_S",
     "ENDPOINTS_MAX",
     "FACTS_BYTES_MAX",
+    "FAILOVER_DELAY_MAX_S",
     "GLOBAL_KINDS",
     "GPU_MILLIS_WHOLE",
     "JOB_KINDS",
@@ -200,6 +201,7 @@ __getattr__ = _importing(
         ),
         "endpoints": ("Endpoint", "EndpointPort"),
         "extensions": (
+            "FAILOVER_DELAY_MAX_S",
             "ONLY_BY_HAND",
             "Affinity",
             "AffinityTarget",

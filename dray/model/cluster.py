@@ -58,6 +58,8 @@ class ClusterRecord:
         min_version: Oldest version of dray that may connect.
         limits: Limits.
         created_unix_s: When it was made.
+        failover_delay_s: How long a node must be down before its tasks are replaced, unless their
+            service has a delay of its own.
     """
 
     cluster_id: ClusterId
@@ -69,6 +71,7 @@ class ClusterRecord:
     min_version: str = ""
     limits: ClusterLimits = ClusterLimits()
     created_unix_s: float = 0.0
+    failover_delay_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)

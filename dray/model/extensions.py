@@ -9,6 +9,7 @@ from typing import Final
 from dray.model.ingress import IngressRoute
 
 __all__ = [
+    "FAILOVER_DELAY_MAX_S",
     "ONLY_BY_HAND",
     "Affinity",
     "AffinityTarget",
@@ -206,6 +207,9 @@ class Canary:
         return not self.steps
 
 
+FAILOVER_DELAY_MAX_S: Final = 86_400.0
+"""The longest failover delay of a service or a cluster."""
+
 ONLY_BY_HAND: Final = "never"
 """The schedule of a job that runs when somebody asks for it."""
 
@@ -271,6 +275,8 @@ class ServiceExtensions:
         missed: What becomes of ticks that passed while no scheduler led.
         run: Which run of a job the service is; None: it is none.
         canary: How canary updates move the traffic; None: task by task.
+        failover_delay_s: How long a node must be down before its tasks are replaced; None: the
+            cluster's delay.
     """
 
     singleton: bool = False
@@ -291,3 +297,4 @@ class ServiceExtensions:
     missed: MissedTicks = MissedTicks.ONCE
     run: JobRun | None = None
     canary: Canary | None = None
+    failover_delay_s: float | None = None

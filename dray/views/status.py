@@ -19,6 +19,7 @@ __all__ = [
     "RotateGossipKeyResponse",
     "RoundStatus",
     "SchedulerStatus",
+    "UpdateClusterResponse",
 ]
 
 
@@ -117,6 +118,14 @@ class GetClusterInfoResponse:
     cluster: ClusterRecord | None = None
     version: str = ""
     wire_minor: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class UpdateClusterResponse:
+    """The cluster's record after a change of its settings."""
+
+    header: ResponseHeader = NO_HEADER
+    cluster: ClusterRecord | None = None
 
 
 @dataclass(frozen=True, slots=True)

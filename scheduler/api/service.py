@@ -134,6 +134,7 @@ def _stored_calls(reads: Reads, writes: Writes) -> tuple[Unary, ...]:
         Unary("GetClusterInfo", reads.get_cluster_info),
         Unary("GetStatus", reads.get_status, is_observed=True),
         Unary("RotateGossipKey", writes.rotate_gossip_key),
+        Unary("UpdateCluster", writes.update_cluster),
         Unary("ApplyProject", writes.apply_project),
         Unary("GetConfig", reads.get_config),
         Unary("ListProjects", reads.list_projects, is_observed=True),

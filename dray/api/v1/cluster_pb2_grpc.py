@@ -200,6 +200,11 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateRebalancingRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateRebalancingResponse.FromString,
                 _registered_method=True)
+        self.UpdateCluster = channel.unary_unary(
+                '/dray.api.v1.ClusterService/UpdateCluster',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateClusterRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateClusterResponse.FromString,
+                _registered_method=True)
         self.ListEvents = channel.unary_unary(
                 '/dray.api.v1.ClusterService/ListEvents',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListEventsRequest.SerializeToString,
@@ -587,6 +592,13 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def UpdateCluster(self, request, context):
+        """Changes settings of the whole cluster. From `wire_minor` 8 on.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListEvents(self, request, context):
         """Lists events, newest first.
         """
@@ -959,6 +971,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.UpdateRebalancing,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateRebalancingRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateRebalancingResponse.SerializeToString,
+            ),
+            'UpdateCluster': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateCluster,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateClusterRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UpdateClusterResponse.SerializeToString,
             ),
             'ListEvents': grpc.unary_unary_rpc_method_handler(
                     servicer.ListEvents,
@@ -1998,6 +2015,33 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/UpdateRebalancing',
             dray_dot_api_dot_v1_dot_cluster__pb2.UpdateRebalancingRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.UpdateRebalancingResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateCluster(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/UpdateCluster',
+            dray_dot_api_dot_v1_dot_cluster__pb2.UpdateClusterRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.UpdateClusterResponse.FromString,
             options,
             channel_credentials,
             insecure,

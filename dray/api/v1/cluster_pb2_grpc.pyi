@@ -125,6 +125,8 @@ class ClusterServiceStub:
     """Says when the cluster moves tasks to even out its nodes, and how far the last moves are."""
     UpdateRebalancing: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UpdateRebalancingRequest, _cluster_pb2.UpdateRebalancingResponse]
     """Begins or stops such moves, or says when the cluster makes them by itself."""
+    UpdateCluster: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.UpdateClusterRequest, _cluster_pb2.UpdateClusterResponse]
+    """Changes settings of the whole cluster. From `wire_minor` 8 on."""
     ListEvents: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListEventsRequest, _cluster_pb2.ListEventsResponse]
     """Lists events, newest first."""
     Watch: _grpc.UnaryStreamMultiCallable[_cluster_pb2.WatchRequest, _cluster_pb2.WatchResponse]
@@ -269,6 +271,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Says when the cluster moves tasks to even out its nodes, and how far the last moves are."""
     UpdateRebalancing: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UpdateRebalancingRequest, _cluster_pb2.UpdateRebalancingResponse]  # type: ignore[assignment]
     """Begins or stops such moves, or says when the cluster makes them by itself."""
+    UpdateCluster: _aio.UnaryUnaryMultiCallable[_cluster_pb2.UpdateClusterRequest, _cluster_pb2.UpdateClusterResponse]  # type: ignore[assignment]
+    """Changes settings of the whole cluster. From `wire_minor` 8 on."""
     ListEvents: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListEventsRequest, _cluster_pb2.ListEventsResponse]  # type: ignore[assignment]
     """Lists events, newest first."""
     Watch: _aio.UnaryStreamMultiCallable[_cluster_pb2.WatchRequest, _cluster_pb2.WatchResponse]  # type: ignore[assignment]
@@ -608,6 +612,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.UpdateRebalancingResponse, _abc.Awaitable[_cluster_pb2.UpdateRebalancingResponse]]:
         """Begins or stops such moves, or says when the cluster makes them by itself."""
+
+    @_abc_1.abstractmethod
+    def UpdateCluster(
+        self,
+        request: _cluster_pb2.UpdateClusterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.UpdateClusterResponse, _abc.Awaitable[_cluster_pb2.UpdateClusterResponse]]:
+        """Changes settings of the whole cluster. From `wire_minor` 8 on."""
 
     @_abc_1.abstractmethod
     def ListEvents(

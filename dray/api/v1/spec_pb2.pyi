@@ -1548,6 +1548,7 @@ class ServiceExtensions(_message.Message):
     MISSED_FIELD_NUMBER: _builtins.int
     RUN_FIELD_NUMBER: _builtins.int
     CANARY_FIELD_NUMBER: _builtins.int
+    FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
     singleton: _builtins.bool
     """At most one copy at any time, whatever fails."""
     priority: _builtins.int
@@ -1576,6 +1577,10 @@ class ServiceExtensions(_message.Message):
     """What a tick does while an earlier run is under way. Absent: SKIP."""
     missed: Global___MissedTicks.ValueType
     """What becomes of ticks that passed while no scheduler led. Absent: ONCE."""
+    failover_delay_s: _builtins.float
+    """How long a node must be down before its tasks are replaced, 0 to 86,400 s. Absent: the
+    cluster's delay. From `wire_minor` 8 on.
+    """
     @_builtins.property
     def affinities(self) -> _containers.RepeatedCompositeFieldContainer[Global___Affinity]:
         """Near to and away from what."""
@@ -1621,15 +1626,20 @@ class ServiceExtensions(_message.Message):
         missed: Global___MissedTicks.ValueType = ...,
         run: Global___JobRun | None = ...,
         canary: Global___Canary | None = ...,
+        failover_delay_s: _builtins.float | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "autoscale", b"autoscale", "canary", b"canary", "rebalance", b"rebalance", "run", b"run", "unavailable_max", b"unavailable_max"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "rebalance", b"rebalance", "run", b"run", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "ingress", b"ingress", "missed", b"missed", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "ingress", b"ingress", "missed", b"missed", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__failover_delay_s: _TypeAlias = _typing.Literal["failover_delay_s"]  # noqa: Y015
+    _WhichOneofArgType__failover_delay_s: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s"]  # noqa: Y015
     _WhichOneofReturnType__rebalance: _TypeAlias = _typing.Literal["rebalance"]  # noqa: Y015
     _WhichOneofArgType__rebalance: _TypeAlias = _typing.Literal["_rebalance", b"_rebalance"]  # noqa: Y015
     _WhichOneofReturnType__unavailable_max: _TypeAlias = _typing.Literal["unavailable_max"]  # noqa: Y015
     _WhichOneofArgType__unavailable_max: _TypeAlias = _typing.Literal["_unavailable_max", b"_unavailable_max"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__failover_delay_s) -> _WhichOneofReturnType__failover_delay_s | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__rebalance) -> _WhichOneofReturnType__rebalance | None: ...
     @_typing.overload

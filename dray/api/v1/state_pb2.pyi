@@ -1536,6 +1536,7 @@ class ClusterRecord(_message.Message):
     MIN_VERSION_FIELD_NUMBER: _builtins.int
     LIMITS_FIELD_NUMBER: _builtins.int
     CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
+    FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """Random id, made once by `dray init`."""
     generation: _builtins.int
@@ -1552,6 +1553,8 @@ class ClusterRecord(_message.Message):
     """Oldest version of dray that may connect; empty: any."""
     created_unix_s: _builtins.float
     """When it was made."""
+    failover_delay_s: _builtins.float
+    """How long a node must be down before its tasks are replaced, unless their service has a delay."""
     @_builtins.property
     def limits(self) -> Global___ClusterLimits:
         """Limits."""
@@ -1568,10 +1571,11 @@ class ClusterRecord(_message.Message):
         min_version: _builtins.str = ...,
         limits: Global___ClusterLimits | None = ...,
         created_unix_s: _builtins.float = ...,
+        failover_delay_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "generation", b"generation", "limits", b"limits", "node_prefix_length", b"node_prefix_length", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "generation", b"generation", "limits", b"limits", "min_version", b"min_version", "node_prefix_length", b"node_prefix_length", "range6_cidr", b"range6_cidr", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "failover_delay_s", b"failover_delay_s", "generation", b"generation", "limits", b"limits", "min_version", b"min_version", "node_prefix_length", b"node_prefix_length", "range6_cidr", b"range6_cidr", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
     _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015

@@ -158,6 +158,7 @@ _WORDS: Final = {
     "endpoint_mode": "deploy.endpoint_mode",
     "labels": "deploy.labels",
     "dray.affinities": "x-dray.affinity",
+    "dray.failover_delay_s": "x-dray.failover_delay",
     "dray.schedule_timezone": "x-dray.schedule.timezone",
     "dray": "x-dray",
 }

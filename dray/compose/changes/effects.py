@@ -93,6 +93,7 @@ ROWS: Final[dict[str, Row]] = {
     "services.dray.overlap": _LATER,
     "services.dray.missed": _LATER,
     "services.dray.unavailable_max": Row(Consequence.IN_PLACE, "also for a drain that has begun"),
+    "services.dray.failover_delay_s": Row(Consequence.IN_PLACE, "also for nodes that are down"),
     "services.dray.rebalance": Row(Consequence.IN_PLACE, "moves that have begun are finished"),
     "services.dray.run": Row(Consequence.NOTHING, "set by the cluster itself"),
     "services.dray.autoscale": Row(Consequence.IN_PLACE, "tasks are added or stopped"),

@@ -347,6 +347,13 @@ SERVICE_WORDS: Final = (
         high=1_000_000,
     ),
     Word(
+        "failover_delay",
+        Kind.TEXT,
+        "How long a node must be down before the service's tasks there are replaced: 30s; at "
+        "most 24h. The cluster's delay by default.",
+        Executor.DISRUPTION,
+    ),
+    Word(
         "rebalance",
         Kind.CHOICE,
         "Whether its tasks may move to balance the nodes: never, on request, or "

@@ -91,6 +91,7 @@ CALLS: Final[Mapping[str, Right]] = {
     ),
     **dict.fromkeys(
         (
+            "UpdateCluster",
             "UpdateNode",
             "RemoveNode",
             "RemoveOrphans",

@@ -35,6 +35,7 @@ from dray.scheduler.api.reads.preview import Previews
 from dray.scheduler.api.writes.commit import Commits, Intent, Outcome
 from dray.scheduler.api.writes.core import projects, runs
 from dray.scheduler.api.writes.core.cluster import nodes
+from dray.scheduler.api.writes.core.cluster.cluster_settings import update_cluster
 from dray.scheduler.api.writes.core.draft import Call, Draft
 from dray.scheduler.api.writes.core.promotion import promote_service
 from dray.scheduler.api.writes.core.rules.checks import check_project
@@ -298,6 +299,15 @@ class Writes:
 
         def draft(snapshot: Snapshot, _: Call) -> Draft:
             return nodes.rotate_gossip_key(snapshot, self._environment.random_bytes)
+
+        return await self.carry_out(request, draft)
+
+    async def update_cluster(self, request: cluster_pb2.UpdateClusterRequest) -> Answer:
+        """Change settings of the whole cluster."""
+        delay_s = request.failover_delay_s if request.HasField("failover_delay_s") else None
+
+        def draft(snapshot: Snapshot, call: Call) -> Draft:
+            return update_cluster(snapshot, call, failover_delay_s=delay_s)
 
         return await self.carry_out(request, draft)
 

@@ -33,6 +33,7 @@ from dray.model import (
     Toleration,
     VolumeLoss,
 )
+from dray.model.extensions import FAILOVER_DELAY_MAX_S
 from dray.units import parse_bytes
 
 __all__ = [
@@ -109,6 +110,7 @@ def service_extensions(service: Place) -> ServiceExtensions:
         overlap=timing.overlap,
         missed=timing.missed,
         canary=canary(place),
+        failover_delay_s=place.at("failover_delay").maybe_duration(),
     )
     _check_together(service, place, extensions)
     return extensions
@@ -341,6 +343,8 @@ def _check_together(service: Place, place: Place, extensions: ServiceExtensions)
             place.at("autoscale").problem("only replicated services can be scaled")
         if extensions.singleton:
             place.at("autoscale").problem("a singleton cannot be scaled", "remove one of them")
+    if (extensions.failover_delay_s or 0.0) > FAILOVER_DELAY_MAX_S:
+        place.at("failover_delay").problem("is longer than 24h")
     if extensions.preempt and not place.at("priority").is_given:
         place.at("preempt").problem(
             "preempts tasks of lower priority, and has no priority", "add priority:"

@@ -14,6 +14,7 @@ from dray.compose.checks.acceptance import contradictions, not_carried_out
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.errors import InvalidRequest
 from dray.model import JOB_KINDS, ONLY_BY_HAND, MountKind, ProjectSpec, ServiceSpec
+from dray.model.extensions import FAILOVER_DELAY_MAX_S
 from dray.names import check_project_name, check_service_name
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -63,6 +64,8 @@ def _check_service(spec: ProjectSpec, service: ServiceSpec) -> None:
         )
     if service.dray.run is not None:
         raise _wrong(f"{field}.x-dray.run", "can only be set by the cluster")
+    if not 0 <= (service.dray.failover_delay_s or 0.0) <= FAILOVER_DELAY_MAX_S:
+        raise _wrong(f"{field}.x-dray.failover_delay", "must be from 0s to 24h")
     if service.dray.schedule and service.mode.kind not in JOB_KINDS:
         raise _wrong(f"{field}.x-dray.schedule", "is for jobs, and this service is not a job")
     if service.dray.schedule not in ("", ONLY_BY_HAND):

@@ -45,6 +45,7 @@ def test_every_word_of_a_service() -> None:
                 "volume_loss": "accept",
                 "session_affinity": "client_ip",
                 "unavailable_max": 2,
+                "failover_delay": "1m30s",
                 "rebalance": "on",
                 "autoscale": {"min": 2, "max": 8, "cpu_percent": 70},
                 "disk": "10g",
@@ -70,6 +71,7 @@ def test_every_word_of_a_service() -> None:
         volume_loss=VolumeLoss.ACCEPT,
         session_affinity=SessionAffinity.CLIENT_IP,
         unavailable_max=2,
+        failover_delay_s=90.0,
         autoscale=Autoscale(2, 8, 70),
         rebalance=RebalanceMode.ON,
     )

@@ -271,6 +271,7 @@ SERVICE: Final[dict[str, _Case]] = {
     "x-dray.singleton": ({}, _x("singleton", True)),
     "x-dray.priority": ({}, _x("priority", 7)),
     "x-dray.preempt": ({}, _x("preempt", True)),
+    "x-dray.failover_delay": ({}, _x("failover_delay", "30s")),
     "x-dray.unavailable_max": ({}, _x("unavailable_max", 2)),
     **{
         f"x-dray.autoscale{key}": (_x("autoscale", _SCALED), _x("autoscale", _SCALED | more))

@@ -1,0 +1,40 @@
+"""Computes changes of the settings in the cluster's record."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from dray.errors import InvalidRequest
+from dray.model.extensions import FAILOVER_DELAY_MAX_S
+from dray.scheduler.api.writes.core.draft import Call, Draft, check_revision
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import CLUSTER
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.interface import Compare, CompareField, Put
+from dray.views import UpdateClusterResponse
+
+__all__ = ["update_cluster"]
+
+
+def update_cluster(snapshot: Snapshot, call: Call, *, failover_delay_s: float | None) -> Draft:
+    """Change the cluster's settings; None leaves one unchanged.
+
+    Raises:
+        InvalidRequest: A value is out of range.
+        RevisionConflict: The record has another revision than `call.if_revision`.
+    """
+    revision = snapshot.mod_revisions[CLUSTER]
+    check_revision("the cluster", call.if_revision, revision)
+    cluster = snapshot.cluster
+    if failover_delay_s is not None:
+        if not 0 <= failover_delay_s <= FAILOVER_DELAY_MAX_S:
+            raise InvalidRequest(
+                "the failover delay must be from 0s to 24h", context={"field": "failover_delay_s"}
+            )
+        cluster = replace(cluster, failover_delay_s=failover_delay_s)
+    return Draft(
+        (Compare(CLUSTER, CompareField.MOD_REVISION, revision),),
+        () if cluster == snapshot.cluster else (Put(CLUSTER, encode(cluster)),),
+        replace(snapshot, cluster=cluster),
+        UpdateClusterResponse(cluster=cluster),
+    )
