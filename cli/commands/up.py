@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from dray.cli.command_line.arguments import add_compose, add_format, add_waiting, duration_s, scale
 from dray.cli.context import Context
@@ -15,13 +15,10 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.compose import Loaded, LoadRequest, Problem
     from dray.errors import DrayError
-    from dray.files import DiskFiles
     from dray.model import ProjectSpec
     from dray.views import ApplyProjectResponse, ServiceChange
 
 __all__ = ["add_arguments", "run"]
-
-_COPIED_SHOWN_MAX: Final = 5  # files in one line
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -147,7 +144,9 @@ def _deploy(given: argparse.Namespace, context: Context) -> int:
         return _refuse(context, loaded.refusals)
     for problem in loaded.ignored:
         context.warn(f"ignored: {problem}")
-    loaded = _with_local_files(given, context, loaded, request, files)
+    loaded = _with_local_files(given, context, loaded, request)
+    if loaded.refusals:
+        return _refuse(context, loaded.refusals)
     in_file = frozenset(service.name for service in loaded.project.services)
     loaded = _chosen(given, loaded)
     images: dict[str, str] = {}
@@ -177,21 +176,13 @@ def _chosen(given: argparse.Namespace, loaded: Loaded) -> Loaded:
 
 
 def _with_local_files(
-    given: argparse.Namespace,
-    context: Context,
-    loaded: Loaded,
-    request: LoadRequest,
-    files: DiskFiles,
+    given: argparse.Namespace, context: Context, loaded: Loaded, request: LoadRequest
 ) -> Loaded:
-    """Carry mounted files along that the nodes do not have, and warn of those that stay.
-
-    Unless this machine is the cluster: then its files are the node's.
-    """
+    """Return the project with copies of the files that nodes lack, or with refusals."""
     import dataclasses
     import os.path
 
-    from dray.cli.compose.local_files import names_in, read_file
-    from dray.cli.compose.local_mounts import LocalFiles, carried, local_binds, only_read
+    from dray.cli.compose.mount_check import resolve_mounts
 
     folder = request.project_directory or os.path.dirname(request.files[0])
     if given.watch:
@@ -200,27 +191,8 @@ def _with_local_files(
 
         started = with_started_files(loaded.project, rules_of(loaded.config), folder)
         loaded = dataclasses.replace(loaded, project=started)
-    local = LocalFiles(folder, read_file, names_in)
-    if not local.are_mounted(loaded.project) or _is_cluster(context):
-        return loaded
-    project = carried(loaded.project, local)
-    if copied := only_read(loaded.project, local):
-        shown = ", ".join(copied[:_COPIED_SHOWN_MAX])
-        more = f" and {len(copied) - _COPIED_SHOWN_MAX} more" if copied[_COPIED_SHOWN_MAX:] else ""
-        context.warn(f"copied to the containers, read-only: {shown}{more}")
-    for problem in local_binds(loaded.config, project, local, files.exists):
-        context.warn(f"warning: {problem}")
-    return dataclasses.replace(loaded, project=project)
-
-
-def _is_cluster(context: Context) -> bool:
-    """Return whether this machine is the only node, as with `dray dev`."""
-    from dray.addresses import is_loopback
-    from dray.cli.connection import ask
-
-    if not all(is_loopback(each.host) for each in context.settings.hosts):
-        return False
-    return len(ask(context, lambda client: client.list_nodes()).nodes) <= 1
+    services = frozenset(service.name for service in _chosen(given, loaded).project.services)
+    return resolve_mounts(context, loaded, folder, services, is_recreated=given.force_recreate)
 
 
 def say_where(error: DrayError, loaded: Loaded) -> None:

@@ -1,45 +1,116 @@
-"""Reads the files and folders of this machine that travel with a project."""
+"""Reads the files and directories of this machine that services mount."""
 
 from __future__ import annotations
 
 import os
 import stat
 
-from dray.cli.compose.local_mounts import FOLDER_FILES_MAX, LocalFile
+from dray.cli.compose.local_mounts import (
+    FOLDER_BYTES_MAX,
+    FOLDER_FILES_MAX,
+    LocalFile,
+    Source,
+    SourceKind,
+)
 from dray.convert.wire import CONTENT_BYTES_MAX
+from dray.errors import DrayError
 from dray.files import DiskFiles
 
-__all__ = ["names_in", "read_file"]
+__all__ = ["names_in", "read_source"]
+
+# Files that only keep an empty directory in version control.
+_PLACEHOLDERS = frozenset({".gitkeep", ".gitignore", ".keep", ".DS_Store"})
+_DIRECTORIES_MAX = 1000  # that are walked below one mounted directory
 
 
-def read_file(path: str) -> LocalFile | None:
-    """Return a regular file of at most `CONTENT_BYTES_MAX`; None: it is none."""
-    if not os.path.isfile(path) or os.path.getsize(path) > CONTENT_BYTES_MAX:
+class _NotCopyable(Exception):
+    """A source cannot be copied; the message completes a sentence that begins with its path."""
+
+
+def read_source(path: str) -> Source:
+    """Return what a bind mount's source is on this machine, with its files if they fit a copy."""
+    try:
+        mode = os.stat(path).st_mode
+    except (FileNotFoundError, NotADirectoryError):
+        if os.path.islink(path):
+            obstacle = f"is a link to {os.readlink(path)}, which does not exist"
+            return Source(SourceKind.OTHER, obstacle=obstacle)
+        return Source(SourceKind.MISSING, obstacle="does not exist")
+    except OSError as error:
+        return Source(SourceKind.OTHER, obstacle=f"cannot be read: {error.strerror}")
+    if not stat.S_ISREG(mode) and not stat.S_ISDIR(mode):
+        return Source(SourceKind.OTHER, obstacle="is a socket, a pipe or a device")
+    kind = SourceKind.FILE if stat.S_ISREG(mode) else SourceKind.DIRECTORY
+    try:
+        if kind is SourceKind.FILE:
+            return Source(kind, {"": _read_file(path)})
+        if _PLACEHOLDERS.issuperset(os.listdir(path)):
+            kind = SourceKind.EMPTY_DIRECTORY
+        return Source(kind, _read_directory(path))
+    except _NotCopyable as error:
+        return Source(kind, obstacle=str(error))
+    except OSError as error:
+        return Source(kind, obstacle=f"cannot be read: {error.strerror}")
+
+
+def names_in(directory: str) -> tuple[str, ...] | None:
+    """Return the relative paths of all files below a directory; None if it cannot be copied."""
+    try:
+        return _list_files(directory)
+    except (_NotCopyable, OSError):
         return None
-    content, status = DiskFiles().read(path, CONTENT_BYTES_MAX), os.stat(path)
+
+
+def _read_file(path: str) -> LocalFile:
+    try:
+        content = DiskFiles().read(path, CONTENT_BYTES_MAX)
+    except DrayError:
+        content = None
     if content is None:
-        return None
+        raise _NotCopyable("cannot be read")
+    if len(content) > CONTENT_BYTES_MAX:
+        raise _NotCopyable(f"is larger than {CONTENT_BYTES_MAX // 1000} kB")
+    status = os.stat(path)
     return LocalFile(content, status.st_mode & 0o555, status.st_uid, status.st_gid)
 
 
-def names_in(folder: str) -> tuple[str, ...] | None:
-    """Return the paths of all files in a folder, relative to it.
+def _read_directory(directory: str) -> dict[str, LocalFile]:
+    files: dict[str, LocalFile] = {}
+    size_bytes = 0
+    for name in _list_files(directory):
+        try:
+            files[name] = _read_file(os.path.join(directory, name))
+        except _NotCopyable as error:
+            raise _NotCopyable(f"contains {name}, which {error}") from None
+        size_bytes += len(files[name].content)
+        if size_bytes > FOLDER_BYTES_MAX:
+            raise _NotCopyable(f"is larger than {FOLDER_BYTES_MAX // 1_000_000} MB")
+    return files
 
-    None if it is no folder, has more than `FOLDER_FILES_MAX` files, a folder that cannot be read,
-    or something else than files and folders: a link may lead out of it, and then it leads elsewhere
-    in a container.
+
+def _list_files(directory: str) -> tuple[str, ...]:
+    """List the files below a directory; a link counts if it leads to one of them.
+
+    Any other link would lead elsewhere in a container, and a copy of its target could expose a
+    file that was never mounted.
     """
-    if not os.path.isdir(folder):
-        return None
-    found: list[str] = []
-    unread: list[OSError] = []
-    for above, folders, names in os.walk(folder, onerror=unread.append):
-        paths = [os.path.join(above, name) for name in names]
-        if len(found) + len(paths) > FOLDER_FILES_MAX:
-            return None
-        if not all(stat.S_ISREG(os.lstat(path).st_mode) for path in paths):
-            return None
-        if any(os.path.islink(os.path.join(above, name)) for name in folders):
-            return None
-        found += [os.path.relpath(path, folder) for path in paths]
-    return None if unread else tuple(sorted(found))
+    inside = os.path.join(os.path.realpath(directory), "")
+    names: list[str] = []
+    pending = [directory]
+    for count, parent in enumerate(pending):
+        if count > _DIRECTORIES_MAX:
+            raise _NotCopyable(f"has more than {_DIRECTORIES_MAX:,} directories")
+        with os.scandir(parent) as entries:
+            for entry in entries:
+                name = os.path.relpath(entry.path, directory)
+                if entry.is_dir(follow_symlinks=False):
+                    pending.append(entry.path)
+                elif entry.is_file() and os.path.realpath(entry.path).startswith(inside):
+                    names.append(name)
+                elif entry.is_symlink():
+                    raise _NotCopyable(f"contains {name}, a link that leads to no file inside it")
+                else:
+                    raise _NotCopyable(f"contains {name}, a socket, a pipe or a device")
+                if len(names) > FOLDER_FILES_MAX:
+                    raise _NotCopyable(f"has more than {FOLDER_FILES_MAX} files")
+    return tuple(sorted(names))

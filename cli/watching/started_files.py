@@ -10,8 +10,8 @@ import os.path
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from dray.cli.compose.local_files import names_in, read_file
-from dray.cli.compose.local_mounts import FOLDER_FILES_MAX, LocalFiles, carried
+from dray.cli.compose.local_files import names_in, read_source
+from dray.cli.compose.local_mounts import FOLDER_FILES_MAX, LocalFiles, with_copies
 from dray.errors import FailedPrecondition
 from dray.model import Mount, MountKind
 
@@ -36,7 +36,7 @@ def with_started_files(project: ProjectSpec, rules: Sequence[Rule], folder: str)
     started = [rule for rule in rules if rule.action == "sync+restart"]
     if not started:
         return project
-    files = LocalFiles(folder, read_file, names_in)
+    files = LocalFiles(folder, read_source)
 
     def bare(service: ServiceSpec) -> ServiceSpec:
         taken = {mount.target for mount in service.task.container.mounts}
@@ -50,7 +50,12 @@ def with_started_files(project: ProjectSpec, rules: Sequence[Rule], folder: str)
         return _with_mounts(service, tuple(mounts))
 
     only_these = tuple(map(bare, project.services))
-    made = carried(dataclasses.replace(project, services=only_these), files)
+    copied = {
+        (service.name, mount.target)
+        for service in only_these
+        for mount in service.task.container.mounts
+    }
+    made = with_copies(dataclasses.replace(project, services=only_these), files, copied)
     services = (
         _with_mounts(new, old.task.container.mounts)
         for new, old in zip(made.services, project.services, strict=True)
@@ -71,11 +76,15 @@ def _mounts(rule: Rule, files: LocalFiles) -> list[Mount]:
             "Compose file; use `action: rebuild` for anything else",
         )
     paths = [os.path.join(rule.path, name) if name else rule.path for name in names]
-    return [
-        Mount(MountKind.BIND, path, rule.place(path), read_only=True)
-        for path in paths
-        if rule.takes(path)
-    ]
+    paths = [path for path in paths if rule.takes(path)]
+    for path in paths:
+        if obstacle := files.read(path).obstacle:
+            raise FailedPrecondition(
+                f"services.{rule.service}.develop.watch: {path} {obstacle}, so it cannot be copied "
+                "at the start of a container",
+                hint="list it under `ignore`, or use `action: rebuild`",
+            )
+    return [Mount(MountKind.BIND, path, rule.place(path), read_only=True) for path in paths]
 
 
 def _with_mounts(service: ServiceSpec, mounts: tuple[Mount, ...]) -> ServiceSpec:

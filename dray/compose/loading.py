@@ -42,6 +42,7 @@ def load(request: LoadRequest, files: FileSystem) -> Loaded | Rejected:
         ignored=projected.ignored,
         warnings=canonical.warnings,
         used_files=canonical.used_files,
+        local_sources=canonical.local_sources,
     )
 
 

@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from dray.compose.parse.dotenv import ENV_BYTES_MAX, BadEnvFile, parse_env, parse_raw_env
-from dray.compose.parse.interpolate import Lookup
-from dray.compose.parse.tree import Keys, Mark, Problems, Refused, Unread
+from dray.compose.parse.interpolate import Lookup, interpolate_tree
+from dray.compose.parse.tree import Keys, Map, Mark, Problems, Refused, Unread
 from dray.compose.parse.yaml_text import TOO_MANY, TOO_MANY_HINT, Budget, Document, read_documents
 from dray.compose.types import COMPOSE_BYTES_MAX, FileSystem, LoadRequest
 from dray.errors import DrayError
@@ -38,6 +38,7 @@ class Session:
         without_env_file: The environment if the project's `.env` is malformed.
         project_name: The project's name, once it is known.
         jobs: Names of the services that files have under `jobs:`.
+        local_sources: Bind mount sources that were written relative to this machine.
     """
 
     def __init__(self, request: LoadRequest, files: FileSystem) -> None:
@@ -52,6 +53,8 @@ class Session:
         self.project_name = ""
         self.jobs: set[str] = set()
         self.without_env_file: WithoutEnvFile | None = None
+        self.local_sources: set[str] = set()
+        self._user_directories: set[str] = set()  # values of $HOME and $PWD, once they are used
         self._files = files
         self._documents: dict[str, list[Document]] = {}
 
@@ -118,6 +121,21 @@ class Session:
                 raise Unread
             self._documents[path] = read_documents(path, content, self.problems, self.budget)
         return self._documents[path]
+
+    def interpolate(self, tree: Map, environment: Mapping[str, str]) -> None:
+        """Replace the variables of a document, in place."""
+
+        def lookup(name: str) -> str | None:
+            value = environment.get(name)
+            if name in ("HOME", "PWD") and value and value.strip("/"):
+                self._user_directories.add(value.rstrip("/") + "/")
+            return value
+
+        interpolate_tree(tree, lookup, self.problems, self.unset)
+
+    def is_below_user_directory(self, path: str) -> bool:
+        """Return whether a path begins with `$HOME` or `$PWD`, if the files use that variable."""
+        return f"{path}/".startswith(tuple(self._user_directories))
 
     def spend(self, values: int, mark: Mark | None, where: Keys | str) -> None:
         """Count values that a file, an alias or `extends` adds.

@@ -148,6 +148,8 @@ class Loaded:
         ignored: What has no effect here, with the reason.
         warnings: Variables that were not set and were replaced by nothing.
         used_files: Every file that was read.
+        local_sources: Absolute sources of the bind mounts that were written relative to this
+            machine: as a relative path, or with `~`, `$HOME` or `$PWD`.
     """
 
     project: ProjectSpec
@@ -157,6 +159,7 @@ class Loaded:
     ignored: tuple[Problem, ...] = ()
     warnings: tuple[Problem, ...] = ()
     used_files: tuple[str, ...] = ()
+    local_sources: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,6 +37,7 @@ class Canonical:
         is_stack: Any service has a `deploy:`, be it enabled or not.
         environment: The variables that were used, `.env` included.
         warnings: What was replaced by nothing or left out.
+        local_sources: Bind mount sources that were written relative to this machine.
     """
 
     config: dict[str, Any]
@@ -47,6 +48,7 @@ class Canonical:
     is_stack: bool
     environment: Mapping[str, str]
     warnings: tuple[Problem, ...]
+    local_sources: frozenset[str] = frozenset()
 
     @property
     def environments(self) -> Mapping[str, Mapping[str, str | None]]:
@@ -154,6 +156,7 @@ def _canonicalise(session: Session) -> Canonical:
         is_stack,
         environment,
         tuple(warnings),
+        frozenset(session.local_sources),
     )
 
 

@@ -10,7 +10,6 @@ from typing import Final
 from dray.compose.canonical.long_syntax import lengthen_service
 from dray.compose.merge.overlay import merge, merge_service, reset, unify_service
 from dray.compose.merge.paths import absolute, resolve_service_paths
-from dray.compose.parse.interpolate import interpolate_tree
 from dray.compose.parse.tree import Keys, Map, Refused, Unread, clone, size_of
 from dray.compose.schema.structure import did_you_mean, type_name
 from dray.compose.session import Session
@@ -150,7 +149,7 @@ class _Extension:
                 session.problems.add((path, 1, 1), "", f"must be a mapping, not {type_name(root)}")
                 raise Unread
             if session.request.interpolate:
-                interpolate_tree(root, self._environment.get, session.problems, session.unset)
+                session.interpolate(root, self._environment)
                 is_partial |= session.problems.settle(root, is_other=True)
             reset(tree, document.resets)
             tree = merge(tree, root, session.problems)
@@ -175,7 +174,7 @@ class _Extension:
         lengthen_service(service, name, problems, keep_unparsed=keep)
         self._settle(source, name, service)
         unify_service(service)
-        resolve_service_paths(service, name, source.folder, self._session.home, problems)
+        resolve_service_paths(self._session, service, name, source.folder)
         self._settle(source, name, service)
 
     def _settle(self, source: Source, name: str, service: Map) -> None:

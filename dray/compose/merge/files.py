@@ -17,7 +17,6 @@ from dray.compose.merge.extends import Source, extend_services
 from dray.compose.merge.jobs import add_jobs, schedule_jobs
 from dray.compose.merge.overlay import merge, merge_entry, reset, unify
 from dray.compose.merge.paths import absolute, resolve_paths
-from dray.compose.parse.interpolate import interpolate_tree
 from dray.compose.parse.tree import Keys, Map, Mark, Refused, Seq, Unread
 from dray.compose.parse.yaml_text import Document
 from dray.compose.schema.structure import check_section, check_structure, type_name
@@ -79,7 +78,7 @@ def load_tree(
     fill_defaults(tree)
     check_entries(tree, problems)
     problems.settle(tree)
-    resolve_paths(tree, scope.folder, session.home, problems)
+    resolve_paths(session, tree, scope.folder)
     problems.settle(tree)
     _resolve_variables(session, tree, scope.environment)
     return tree
@@ -95,8 +94,7 @@ def _lay_over(session: Session, tree: Map, file: _File) -> Map:
     if tree.mark is None:
         tree.mark = root.mark
     if session.request.interpolate:
-        lookup = file.scope.environment.get
-        interpolate_tree(root, lookup, problems, session.unset)
+        session.interpolate(root, file.scope.environment)
         problems.settle(root)
     add_jobs(session, file.document)
     _include(session, root, file)

@@ -6,7 +6,8 @@ import posixpath
 from typing import Any, Final
 
 from dray.compose.canonical.short_syntax import is_windows_path
-from dray.compose.parse.tree import Map, Problems, Seq
+from dray.compose.parse.tree import Map, Seq
+from dray.compose.session import Session
 
 __all__ = ["absolute", "resolve_paths", "resolve_service_paths"]
 
@@ -26,17 +27,17 @@ def _mount_path(path: str, folder: str, home: str) -> str:
     return path if is_windows_path(path) else absolute(path, folder, home) or folder
 
 
-def resolve_paths(tree: Map, folder: str, home: str, problems: Problems) -> None:
+def resolve_paths(session: Session, tree: Map, folder: str) -> None:
     """Make the paths of a tree absolute, in place; the tree has long syntaxes only.
 
     Args:
+        session: Has the home directory, and gathers problems and local mount sources.
         tree: A file's content.
         folder: What relative paths are resolved against.
-        home: The user's home folder, what `~` stands for.
-        problems: Gathers bind mounts without a source.
     """
+    home = session.home
     for name, service in _entries(tree, "services"):
-        resolve_service_paths(service, name, folder, home, problems)
+        resolve_service_paths(session, service, name, folder)
     for section in ("configs", "secrets"):
         for _, resource in _entries(tree, section):
             if isinstance(resource.get("file"), str):
@@ -56,10 +57,9 @@ def _entries(tree: Any, section: str) -> list[tuple[str, Map]]:
     return [(name, each) for name, each in entries.items() if isinstance(each, Map)]
 
 
-def resolve_service_paths(
-    service: Map, name: str, folder: str, home: str, problems: Problems
-) -> None:
+def resolve_service_paths(session: Session, service: Map, name: str, folder: str) -> None:
     """Make the paths of one service absolute, in place."""
+    home, problems = session.home, session.problems
     build = service.get("build")
     if isinstance(build, Map):
         _resolve_build(build, folder, home)
@@ -84,6 +84,8 @@ def resolve_service_paths(
         source = volume.get("source")
         if isinstance(source, str):
             volume["source"] = _mount_path(source, folder, home)
+            if volume["source"] != source or session.is_below_user_directory(source):
+                session.local_sources.add(volume["source"])
         elif source is None:
             path = ("services", name, "volumes", index)
             if problems.is_lost((*path, "source")):

@@ -19,7 +19,7 @@ from dray.cli.archives import Packed, unpack
 from dray.cli.command_line.targets import Named, named, services_of
 from dray.cli.commands.cp import _elsewhere
 from dray.cli.commands.exec import _start
-from dray.cli.commands.up import _is_cluster, _tell_orphans, say_where
+from dray.cli.commands.up import _tell_orphans, say_where
 from dray.cli.compose.selection import scaled, select
 from dray.cli.context import Context
 from dray.cli.exit_status import UsageError
@@ -48,7 +48,6 @@ from dray.model import (
 from dray.views import (
     ChangeKind,
     ExplainServiceResponse,
-    ListNodesResponse,
     LogLine,
     ObjectChange,
     PendingExplanation,
@@ -430,20 +429,6 @@ def test_what_the_cluster_refuses_is_told_with_its_place(
 def test_nouns_are_counted() -> None:
     """One of them is not several."""
     assert [counted(number, "task") for number in (0, 1, 2)] == ["0 tasks", "1 task", "2 tasks"]
-
-
-@pytest.mark.parametrize(
-    ("host", "nodes", "is_cluster"),
-    [("127.0.0.1", 1, True), ("127.0.0.1", 3, False), ("192.0.2.1", 1, False)],
-)
-def test_whether_this_machine_is_the_cluster(
-    monkeypatch: pytest.MonkeyPatch, host: str, nodes: int, is_cluster: bool
-) -> None:
-    """A scheduler on this machine may have nodes elsewhere, which lack its files."""
-    reply = ListNodesResponse(nodes=tuple(a_node_view(each) for each in range(nodes)))
-    monkeypatch.setattr("dray.cli.connection.ask", lambda _context, _question: reply)
-    settings = CliSettings.load({"host": host}, {})
-    assert _is_cluster(Context(settings, io.StringIO(), io.StringIO())) is is_cluster
 
 
 def test_a_slot_is_named_only_where_one_can_be() -> None:

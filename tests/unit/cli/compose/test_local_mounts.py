@@ -1,49 +1,66 @@
-"""What services only read of the project's folder travels with it; of all else the line is told."""
+"""A bind mount of this machine's paths travels, stays for a reason, or is refused."""
 
 from __future__ import annotations
 
+import dataclasses
+import os
 from pathlib import Path
 
 import pytest
 
-from dray.cli.compose.local_files import names_in, read_file
-from dray.cli.compose.local_mounts import (
-    FOLDER_FILES_MAX,
-    HINT,
-    LocalFile,
-    LocalFiles,
-    carried,
-    local_binds,
-    only_read,
-)
+from dray.cli.compose.local_files import read_source
+from dray.cli.compose.local_mounts import FOLDER_FILES_MAX, LocalFiles, with_copies
+from dray.cli.compose.mount_check import cluster_facts
+from dray.cli.compose.mount_plan import ClusterFacts, MountPlan, plan_mounts
 from dray.compose import Loaded, LoadRequest, load
-from dray.errors import DrayError, ErrorCode
 from dray.files import DiskFiles
-from dray.model import ContainerSpec, MountKind
+from dray.model import ContainerSpec, MountKind, ProjectSpec
+from tests.builders import an_info
+from tests.unit.cli.views.builders import a_node_view
+
+REMOTE = ClusterFacts()
+ON_HOST1 = "deploy: {placement: {constraints: [node.hostname == Host1]}}"
 
 
-def loaded(folder: Path, *volumes: str, others: str = "[]") -> Loaded:
+def loaded(folder: Path, *volumes: str, others: str = "[]", more: str = "") -> Loaded:
     """Load a project whose `web` mounts volumes, beside a service that may mount others."""
     lines = "".join(f"      - {volume}\n" for volume in volumes)
+    folder.mkdir(exist_ok=True)
     file = folder / "compose.yaml"
     file.write_text(
-        f"name: shop\nservices:\n  web:\n    image: nginx\n    volumes:\n{lines}"
+        f"name: shop\nservices:\n  web:\n    image: nginx\n    volumes:\n{lines}    {more}\n"
         f"  zoo: {{image: nginx, volumes: {others}}}\n"
     )
-    result = load(LoadRequest((str(file),)), DiskFiles())
+    home = (("HOME", str(folder.parent / "home")),)
+    result = load(LoadRequest((str(file),), environment=home), DiskFiles())
     assert isinstance(result, Loaded), result
     return result
 
 
-def files_of(folder: Path) -> LocalFiles:
-    """Return a folder as `dray up` looks at it."""
-    return LocalFiles(str(folder), read_file, names_in)
+def planned(
+    found: Loaded, cluster: ClusterFacts = REMOTE, **options: object
+) -> tuple[MountPlan, ProjectSpec]:
+    """Return the plan of a project, and the project that `dray up` applies."""
+    files = LocalFiles(os.path.dirname(found.used_files[0]), read_source, found.local_sources)
+    plan = plan_mounts(found.project, found.config, files, cluster, **options)
+    return plan, with_copies(found.project, files, plan.copied)
 
 
 def web_of(folder: Path, *volumes: str, others: str = "[]") -> ContainerSpec:
-    """Return the container of `web` with what is carried along."""
-    project = carried(loaded(folder, *volumes, others=others).project, files_of(folder))
-    return project.services[0].task.container
+    """Return the container of `web` with what is copied."""
+    return planned(loaded(folder, *volumes, others=others))[1].services[0].task.container
+
+
+def refusal(folder: Path, *volumes: str, others: str = "[]") -> str:
+    """Return the first refusal of a new project; empty: there is none."""
+    refusals = planned(loaded(folder, *volumes, others=others))[0].refusals
+    return refusals[0].message if refusals else ""
+
+
+def write(file: Path, content: str = "x") -> None:
+    """Write a file and the directories above it."""
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(content)
 
 
 def test_files_become_configs_and_secrets(tmp_path: Path) -> None:
@@ -53,8 +70,7 @@ def test_files_become_configs_and_secrets(tmp_path: Path) -> None:
         (tmp_path / name).chmod(mode)
     volumes = ("/srv/x:/x:ro", "./nginx.conf:/nginx.conf:ro", "./start.sh:/start.sh", "./new:/new")
     found = loaded(tmp_path, *volumes, "./tls.key:/tls.key:ro")
-    files = files_of(tmp_path)
-    project = carried(found.project, files)
+    plan, project = planned(found)
     container = project.services[0].task.container
     assert [mount.target for mount in container.mounts] == ["/x", "/new"]
     assert [(each.target, each.mode) for each in container.configs] == [
@@ -67,8 +83,12 @@ def test_files_become_configs_and_secrets(tmp_path: Path) -> None:
     )
     contents = {config.key: config.content for config in project.configs}
     assert [contents[each.source] for each in container.configs] == [b"nginx.conf", b"start.sh"]
-    assert only_read(found.project, files) == ("start.sh",)
-    assert carried(found.project, files) == project
+    assert plan.notes == [
+        "copied to the containers, read-only: start.sh",
+        "warning: created empty on the node that runs the service, and kept there: new",
+    ]
+    assert not plan.refusals
+    assert planned(found, ClusterFacts(project))[1] == project
 
 
 @pytest.mark.parametrize(
@@ -95,33 +115,36 @@ def test_any_other_file_travels(tmp_path: Path, content: bytes, mode: int) -> No
     ],
     ids=["empty", "sqlite", "bolt", "traefik"],
 )
-def test_a_file_that_services_keep_data_in_stays(tmp_path: Path, name: str, content: bytes) -> None:
-    """Unless it is mounted read-only; the line is told."""
+def test_a_data_file_is_refused(tmp_path: Path, name: str, content: bytes) -> None:
+    """Unless it is mounted read-only; it is refused at its line."""
     data = tmp_path / name
     data.write_bytes(content)
     assert not web_of(tmp_path, f"./{name}:/data:ro").mounts
     found = loaded(tmp_path, f"./{name}:/data")
-    files = files_of(tmp_path)
-    project = carried(found.project, files)
+    plan, project = planned(found)
     assert project == found.project
-    (problem,) = local_binds(found.config, project, files, lambda path: Path(path).exists())
+    (problem,) = plan.refusals
     assert str(problem).startswith(
-        f"{tmp_path}/compose.yaml:6:9: services.web.volumes[0]: {name} is on this machine only"
+        f"{tmp_path}/compose.yaml:6:9: services.web.volumes[0]: {name} is a data file"
     )
 
 
-def test_what_cannot_be_read(tmp_path: Path) -> None:
-    """It stays where a service may have made it; what is only read was meant to travel."""
-    (tmp_path / "file").write_text("x")
-    found = loaded(tmp_path, "./file:/file")
-
-    def read(path: str) -> LocalFile | None:
-        raise DrayError(f"cannot read {path}", code=ErrorCode.FAILED_PRECONDITION)
-
-    files = LocalFiles(str(tmp_path), read, names_in)
-    assert carried(found.project, files) == found.project
-    with pytest.raises(DrayError):
-        carried(loaded(tmp_path, "./file:/file:ro").project, files)
+def test_what_cannot_be_copied_is_refused_with_its_cause(tmp_path: Path) -> None:
+    """Docker would create an empty directory in its place."""
+    write(tmp_path / "large", "x" * 500_001)
+    (tmp_path / "dangling").symlink_to("nowhere")
+    (tmp_path / "loop").symlink_to("loop")
+    os.mkfifo(tmp_path / "pipe")
+    for volume, cause in {
+        "./large:/x:ro": "large is larger than 500 kB",
+        "./large:/x": "large is larger than 500 kB",
+        "./dangling:/x": "dangling is a link to nowhere",
+        "./loop:/x:ro": "loop cannot be read",
+        "./pipe:/x": "pipe is a socket, a pipe or a device",
+        "./absent:/x:ro": "absent does not exist",
+        "./app.conf:/etc/app.conf": "app.conf does not exist",
+    }.items():
+        assert refusal(tmp_path, volume).startswith(cause)
 
 
 def test_a_folder_that_is_only_read(tmp_path: Path) -> None:
@@ -152,7 +175,7 @@ def test_a_folder_that_is_only_read(tmp_path: Path) -> None:
     ],
     ids=["itself", "another service", "a part", "more"],
 )
-def test_a_folder_that_a_service_may_write_to_stays(
+def test_a_folder_that_a_service_may_write_to_is_refused(
     tmp_path: Path, volume: str, others: str
 ) -> None:
     """A copy would never show what is written."""
@@ -160,15 +183,17 @@ def test_a_folder_that_a_service_may_write_to_stays(
     (tmp_path / "certs" / "a.pem").write_text("a")
     (mount,) = web_of(tmp_path, volume, others=others).mounts
     assert mount.kind is MountKind.BIND
+    assert "not copied" in refusal(tmp_path, volume, others=others)
 
 
-def test_a_folder_that_is_too_much_stays(tmp_path: Path) -> None:
+def test_a_folder_that_is_too_much_is_refused(tmp_path: Path) -> None:
     """Too many files, too large ones, too much in all, or links, which may lead anywhere."""
     folder = tmp_path / "site"
     folder.mkdir()
 
     def stays() -> bool:
         (mount,) = web_of(tmp_path, "./site:/site:ro").mounts
+        assert bool(refusal(tmp_path, "./site:/site:ro")) is (mount.kind is MountKind.BIND)
         return mount.kind is MountKind.BIND
 
     for number in range(FOLDER_FILES_MAX):
@@ -185,17 +210,110 @@ def test_a_folder_that_is_too_much_stays(tmp_path: Path) -> None:
     for number in range(3):
         (folder / str(number)).unlink()
     assert not stays()
+    (folder / "inner").symlink_to("3")
+    assert not stays()
     (folder / "link").symlink_to("/etc/hostname")
     assert stays()
 
 
-def test_a_path_that_stays_is_told_once(tmp_path: Path) -> None:
-    """With the first of its mounts; what to do, with the first path."""
-    (tmp_path / "one").mkdir()
-    (tmp_path / "two").mkdir()
+def test_a_path_is_refused_once_and_only_for_applied_services(tmp_path: Path) -> None:
+    """With the first of its mounts."""
+    write(tmp_path / "one" / "a")
+    write(tmp_path / "two" / "a")
     found = loaded(tmp_path, "./one:/one", "./two:/two", "./one:/again")
-    one, two = local_binds(found.config, found.project, files_of(tmp_path), lambda _: True)
+    one, two = planned(found)[0].refusals
     assert (one.path, two.path) == ("services.web.volumes[0]", "services.web.volumes[1]")
-    assert HINT in one.hint
-    assert one.hint != HINT  # it says that there is another mount
-    assert not two.hint
+    assert "`:ro`" in one.hint
+    assert not planned(found, services=frozenset({"zoo"}))[0].refusals
+
+
+@pytest.mark.parametrize("source", ["../home/a.conf", "~/a.conf", "${HOME}/a.conf", "./link"])
+def test_a_file_outside_the_project_directory_travels(tmp_path: Path, source: str) -> None:
+    """However the file spells a path of this machine; an absolute path is the node's."""
+    write(tmp_path / "home" / "a.conf", "port=1")
+    write(tmp_path / "srv")
+    found = loaded(tmp_path / "deploy", f"{source}:/a.conf:ro", f"{tmp_path}/srv:/srv:ro")
+    (tmp_path / "deploy" / "link").symlink_to("../home/a.conf")
+    plan, project = planned(found)
+    assert plan.copied == {("web", "/a.conf")}
+    assert [config.content for config in project.configs] == [b"port=1"]
+
+
+def test_a_writable_directory_needs_a_way_out(tmp_path: Path) -> None:
+    """Each one that the refusal names works; without content it needs none."""
+    write(tmp_path / "conf" / ".gitkeep", "")
+    assert not refusal(tmp_path, "./conf:/conf")
+    write(tmp_path / "conf" / "a")
+    host1, host2 = ClusterFacts(own_node=("host1",)), ClusterFacts(own_node=("host2",))
+    (problem,) = planned(loaded(tmp_path, "./conf:/conf"), host1)[0].refusals
+    assert "node.hostname == host1" in problem.hint
+    pinned = loaded(tmp_path, "./conf:/conf", more=ON_HOST1)
+    assert planned(pinned, host1)[0] == MountPlan()
+    assert planned(pinned, host2)[0].refusals
+    assert planned(pinned, dataclasses.replace(host2, has_one_node=True))[0] == MountPlan()
+    assert not refusal(tmp_path, "./conf:/conf:ro")
+    on_nodes = "{type: bind, source: ./conf, target: /conf, bind: {create_host_path: false}}"
+    assert not refusal(tmp_path, on_nodes)
+
+
+@pytest.mark.parametrize(
+    "volume", ["./data:/x", "./data/a:/x", "../a:/x", "../a:/x:ro", "./b:/x:ro"]
+)
+def test_a_deployed_mount_is_neither_refused_nor_replaced(tmp_path: Path, volume: str) -> None:
+    """The node may hold what containers wrote there, and its tasks keep running."""
+    write(tmp_path / "a")
+    write(tmp_path / "deploy" / "data" / "a")
+    found = loaded(tmp_path / "deploy", volume)
+    plan, project = planned(found, ClusterFacts(found.project))
+    assert (project, plan.refusals) == (found.project, [])
+    recreated = planned(found, ClusterFacts(found.project), is_recreated=True)[0]
+    assert bool(recreated.copied) is (volume == "../a:/x:ro")
+
+
+def test_a_reader_keeps_what_a_deployed_service_wrote(tmp_path: Path) -> None:
+    """Also after the writer has left the file; only `:ro` on the writer asks for a copy."""
+    write(tmp_path / "certs" / "old.pem")
+    before = loaded(tmp_path, "./other:/x", others="['./certs:/out']").project
+    reader = loaded(tmp_path, "./certs:/certs:ro")
+    assert planned(reader, ClusterFacts(before))[1] == reader.project
+    asked = loaded(tmp_path, "./certs:/certs:ro", others="['./certs:/out:ro']")
+    assert planned(asked, ClusterFacts(before))[0].copied == {("web", "/certs"), ("zoo", "/out")}
+
+
+def test_another_checkout_does_not_start_with_empty_data(tmp_path: Path) -> None:
+    """`./data` is another path there; a source that the user renamed is meant to be new."""
+    cluster = ClusterFacts(loaded(tmp_path / "one", "./data:/data").project)
+    (problem,) = planned(loaded(tmp_path / "two", "./data:/data"), cluster)[0].refusals
+    assert f"{tmp_path}/one/data" in problem.hint
+    for source in (f"{tmp_path}/one/data", "./fresh"):
+        assert not planned(loaded(tmp_path / "two", f"{source}:/data"), cluster)[0].refusals
+
+
+def test_overlapping_paths_need_one_node(tmp_path: Path) -> None:
+    """Only equal paths keep services together."""
+    writer = "['./data:/data']"
+    assert "overlaps data" in refusal(tmp_path, "./data/www:/www:ro", others=writer)
+    assert not refusal(tmp_path, "./data:/www:ro", others=writer)
+    assert not refusal(tmp_path, "./data/www:/www:ro", "./data:/data", others=writer)
+
+
+def test_a_cluster_of_this_machine_mounts_the_files_themselves(tmp_path: Path) -> None:
+    """But for a global service, which would find nothing on a node that joins."""
+    write(tmp_path / "a")
+    local = ClusterFacts(has_one_node=True, is_local=True)
+    assert planned(loaded(tmp_path, "./a:/a:ro", ".:/src"), local)[0] == MountPlan()
+    everywhere = loaded(tmp_path, "./a:/a:ro", more="deploy: {mode: global}")
+    assert planned(everywhere, local)[0].copied
+
+
+def test_which_node_this_machine_is() -> None:
+    """Neither the far end of a tunnel nor the host of this container."""
+    info = an_info()
+    node = dataclasses.replace(a_node_view(0), info=info)
+    here = (info.advertise_address,)
+    assert cluster_facts([node], None, info.boot_id, (), is_direct=True).is_local
+    assert not cluster_facts([node], None, "other", here, is_direct=True).is_local
+    assert not cluster_facts([node], None, info.boot_id, (), is_direct=False).own_node
+    for nodes, is_direct in (([node], False), ([node, a_node_view(1)], True)):
+        facts = cluster_facts(nodes, None, info.boot_id, here, is_direct=is_direct)
+        assert (facts.own_node[0], facts.is_local) == (info.name, False)

@@ -1,0 +1,105 @@
+"""Asks the cluster what `mount_plan` needs, and applies the plan to a project."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from dray.addresses import is_loopback
+from dray.cli.compose.local_files import read_source
+from dray.cli.compose.local_mounts import LocalFiles, with_copies
+from dray.cli.compose.mount_plan import ClusterFacts, plan_mounts
+from dray.cli.connection import ask
+from dray.cli.machine.core.proc import local_addresses
+from dray.errors import NotFound
+
+if TYPE_CHECKING:
+    from dray.cli.context import Context
+    from dray.client import Client
+    from dray.compose import Loaded
+    from dray.model import ProjectSpec
+    from dray.views import Node
+
+__all__ = ["cluster_facts", "resolve_mounts"]
+
+
+def resolve_mounts(
+    context: Context, loaded: Loaded, folder: str, services: frozenset[str], *, is_recreated: bool
+) -> Loaded:
+    """Return the project with copies of this machine's files, or with refusals of its mounts.
+
+    Args:
+        context: The cluster, and where notes go.
+        loaded: The whole project.
+        folder: The project directory.
+        services: The services that are applied.
+        is_recreated: All tasks are replaced anyway.
+    """
+    project = loaded.project
+    files = LocalFiles(folder, read_source, loaded.local_sources)
+    mounts = (mount for service in project.services for mount in service.task.container.mounts)
+    if not any(map(files.is_local, mounts)):
+        return loaded
+    is_direct = all(is_loopback(address.host) for address in context.settings.hosts)
+    boot_id = _read_proc("sys/kernel/random/boot_id").strip()
+    addresses = local_addresses(_read_proc("net/fib_trie"))
+
+    async def fetch_facts(client: Client) -> ClusterFacts:
+        nodes = (await client.list_nodes()).nodes
+        try:
+            deployed = (await client.get_project(project.name, with_environment=False)).spec
+        except NotFound:
+            deployed = None
+        return cluster_facts(nodes, deployed, boot_id, addresses, is_direct=is_direct)
+
+    cluster = ask(context, fetch_facts)
+    plan = plan_mounts(
+        project, loaded.config, files, cluster, is_recreated=is_recreated, services=services
+    )
+    if plan.refusals:
+        return dataclasses.replace(loaded, refusals=tuple(plan.refusals))
+    for note in plan.notes:
+        context.warn(note)
+    if cluster.is_local and not plan.copied:
+        return loaded
+    return dataclasses.replace(loaded, project=with_copies(project, files, plan.copied))
+
+
+def cluster_facts(
+    nodes: Sequence[Node],
+    deployed: ProjectSpec | None,
+    boot_id: str,
+    addresses: Collection[str],
+    *,
+    is_direct: bool,
+) -> ClusterFacts:
+    """Return the facts of a cluster, as seen from this machine.
+
+    A node is this machine if it has the same kernel and network. The kernel alone is shared with
+    containers, such as those of a CI runner, whose files the node does not see.
+
+    Args:
+        nodes: All nodes.
+        deployed: The project as the cluster has it.
+        boot_id: Of this machine's kernel; empty: unknown.
+        addresses: This machine's IP addresses.
+        is_direct: The cluster is reached on a loopback address, which may be an SSH tunnel too.
+    """
+    connected = [node.info for node in nodes if node.info is not None and node.info.boot_id]
+    has_one_node = len(nodes) <= 1
+    is_local = is_direct and has_one_node and all(info.boot_id == boot_id for info in connected)
+    own = (
+        (info.name, info.node_id, info.advertise_address)
+        for info in connected
+        if info.boot_id == boot_id and (is_direct or info.advertise_address in addresses)
+    )
+    return ClusterFacts(deployed, next(own, ()), has_one_node, is_local)
+
+
+def _read_proc(name: str) -> str:
+    try:
+        return Path("/proc", name).read_text("ascii")
+    except OSError:  # not Linux
+        return ""

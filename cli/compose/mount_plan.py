@@ -1,0 +1,344 @@
+"""Decides for each bind mount of this machine's paths: it is copied, it stays, or it is refused.
+
+A bind mount that stays is the path on the task's node, and Docker creates an empty directory where
+a node lacks it. So a mount stays only if that is what the user has here, if the service runs on
+this machine, or if the cluster mounts it already: then the node may hold data that containers
+wrote, and no copy may take its place.
+
+Pure but for what `LocalFiles` reads.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from dray.cli.compose.local_mounts import LocalFiles, SourceKind
+from dray.compose import Position, Problem
+from dray.compose.parse.tree import mark_at
+from dray.model import GLOBAL_KINDS, ConstraintOp, Mount, MountKind, ProjectSpec, ServiceSpec
+
+__all__ = ["ClusterFacts", "MountPlan", "plan_mounts"]
+
+_SQLITE: Final = b"SQLite format 3\0"
+_BOLT: Final = b"\xed\xda\x0c\xed"  # from byte 16 on
+_DATA_NAMES: Final = frozenset({"acme.json"})  # Traefik keeps its certificates there
+_NODE_KEYS: Final = frozenset({"node.hostname", "node.name", "node.id", "node.ip"})
+_FILE_NAME: Final = re.compile(
+    r".*\.(cfg|cnf|conf|crt|env|ini|js|json|key|pem|properties|py|sh|sql|toml|xml|ya?ml)|Caddyfile"
+)
+_NAMED_MAX: Final = 5  # paths in one message
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterFacts:
+    """What the plan needs to know of the cluster.
+
+    Attributes:
+        deployed: The project as the cluster has it; None: it is new.
+        own_node: Name, id and address of the node that this machine is; empty: it is none.
+        has_one_node: The cluster has at most one node.
+        is_local: The cluster is this machine alone, as with `dray dev`: files are not copied.
+    """
+
+    deployed: ProjectSpec | None = None
+    own_node: tuple[str, ...] = ()
+    has_one_node: bool = False
+    is_local: bool = False
+
+
+@dataclass(slots=True)
+class MountPlan:
+    """What becomes of a project's local bind mounts.
+
+    Attributes:
+        copied: Mounts that travel as read-only copies, as (service, target).
+        notes: Lines for the user about what was decided.
+        refusals: Mounts that would be an empty directory in place of what the user means.
+    """
+
+    copied: set[tuple[str, str]] = field(default_factory=set)
+    notes: list[str] = field(default_factory=list)
+    refusals: list[Problem] = field(default_factory=list)
+
+
+class _Bind(NamedTuple):
+    service: ServiceSpec
+    mount: Mount
+
+    @property
+    def path(self) -> str:
+        return posixpath.normpath(self.mount.source)
+
+
+def plan_mounts(
+    project: ProjectSpec,
+    config: Mapping[str, object],
+    files: LocalFiles,
+    cluster: ClusterFacts,
+    *,
+    is_recreated: bool = False,
+    services: frozenset[str] | None = None,
+) -> MountPlan:
+    """Return what becomes of the bind mounts that mean paths of this machine.
+
+    Args:
+        project: The whole project.
+        config: Its canonical config, for positions.
+        files: This machine's paths.
+        cluster: What is known of the cluster.
+        is_recreated: All tasks are replaced anyway, so deployed read-only mounts may be copied.
+        services: Only these get notes and refusals; None: all.
+    """
+    planner = _Planner(project, files, cluster, is_recreated)
+    plan = MountPlan()
+    notes: dict[str, dict[str, None]] = {}
+    refused: set[str] = set()
+    for bind in planner.binds:
+        if is_copied := planner.is_copied(bind):
+            plan.copied.add((bind.service.name, bind.mount.target))
+        if services is not None and bind.service.name not in services:
+            continue
+        path = files.display(bind.path)
+        if is_copied:
+            if not bind.mount.read_only or not files.holds(bind.path):
+                notes.setdefault("copied to the containers, read-only", {})[path] = None
+        elif refusal := planner.find_refusal(bind):
+            if path not in refused:
+                plan.refusals.append(_problem(config, bind, f"{path} {refusal[0]}", refusal[1]))
+            refused.add(path)
+        elif note := planner.find_note(bind):
+            notes.setdefault(note, {})[path] = None
+    for note, paths in notes.items():
+        more = f" and {len(paths) - _NAMED_MAX} more" if len(paths) > _NAMED_MAX else ""
+        plan.notes.append(f"{note}: {', '.join(list(paths)[:_NAMED_MAX])}{more}")
+    return plan
+
+
+class _Planner:
+    """Answers for one bind mount at a time, from indexes of the file and the deployed project."""
+
+    def __init__(
+        self, project: ProjectSpec, files: LocalFiles, cluster: ClusterFacts, is_recreated: bool
+    ) -> None:
+        self._files = files
+        self._cluster = cluster
+        self.binds = [bind for bind in _binds(project) if files.is_local(bind.mount)]
+        deployed = list(_binds(cluster.deployed)) if cluster.deployed else []
+        self._deployed = {(bind.service.name, bind.mount.target): bind for bind in deployed}
+        self._deployed_paths = {bind.path for bind in deployed}
+        self._deployed_copies = _copies(cluster.deployed)
+        # To add `:ro` to a mount is how a user asks for a copy of it.
+        read_only = {(bind.service.name, bind.path) for bind in self.binds if bind.mount.read_only}
+        writing = [
+            bind
+            for bind in deployed
+            if not bind.mount.read_only and (bind.service.name, bind.path) not in read_only
+        ]
+        reading = [bind for bind in deployed if bind.mount.read_only and not is_recreated]
+        self._kept = {bind.path for bind in (*writing, *reading)}
+        writing += [
+            bind for bind in self.binds if not bind.mount.read_only and not self._is_config(bind)
+        ]
+        self._writers: dict[str, _Bind] = {}  # by path
+        self._writers_below: dict[str, _Bind] = {}  # by each directory above that path
+        for bind in writing:
+            if files.is_local(bind.mount):
+                self._writers.setdefault(bind.path, bind)
+                for parent in _parents(bind.path):
+                    self._writers_below.setdefault(parent, bind)
+
+    def is_copied(self, bind: _Bind) -> bool:
+        """Return whether a read-only copy takes the place of a mount."""
+        source = self._files.read(bind.mount.source)
+        if source.files is None or not (bind.mount.read_only or self._is_config(bind)):
+            return False
+        if self._cluster.is_local and not (bind.mount.read_only and _spreads(bind.service)):
+            return False
+        is_file = source.kind is SourceKind.FILE
+        if is_file and (bind.service.name, bind.mount.target) in self._deployed_copies:
+            return True
+        if bind.path in self._kept:
+            return False
+        return bind.path not in self._writers if is_file else self._find_writer(bind) is None
+
+    def find_refusal(self, bind: _Bind) -> tuple[str, str] | None:
+        """Return why a mount that is not copied cannot stay either, and what to do; or None."""
+        mount, source = bind.mount, self._files.read(bind.mount.source)
+        if bind.path in self._deployed_paths or not _creates_source(mount):
+            return None
+        if not source.has_content and (former := self._find_former_path(bind)):
+            return (
+                f"would start empty: {bind.service.name} keeps its data in {former}, and this "
+                "project directory is another one",
+                f"write {former} as the source, or run `dray up` from where it ran before",
+            )
+        if self._runs_here(bind.service):
+            return None
+        if source.has_content:
+            cause, fix = self._explain(bind)
+            return (
+                f"{cause}; on another node it would be an empty directory",
+                self._hint(bind, fix),
+            )
+        writer = self._find_writer(bind)
+        if writer is None or (writer.service is bind.service and writer.path == bind.path):
+            if source.kind is SourceKind.MISSING and (mount.read_only or _names_file(mount)):
+                cause = "does not exist; on a node it would be an empty directory"
+                return cause, self._hint(bind, "create it or correct the path")
+        elif writer.path != bind.path and not self._are_together(bind.service, writer.service):
+            return (
+                f"overlaps {self._files.display(writer.path)}, which {writer.service.name} writes "
+                "to; on different nodes they would not see each other's files",
+                "give both services the same `deploy.placement.constraints: [node.hostname == "
+                "NAME]`, or share a named volume",
+            )
+        return None
+
+    def find_note(self, bind: _Bind) -> str:
+        """Return what the user should know of a mount that stays; empty: nothing."""
+        if self._runs_here(bind.service) or not _creates_source(bind.mount):
+            return ""
+        source = self._files.read(bind.mount.source)
+        if bind.path not in self._deployed_paths:
+            return "warning: created empty on the node that runs the service, and kept there"
+        if not source.has_content:
+            return ""
+        note = "warning: already mounted from the node's disk, and not copied from this machine"
+        if bind.mount.read_only and source.files is not None and not self._find_writer(bind):
+            note += " (--force-recreate copies it)"
+        return note
+
+    def _is_config(self, bind: _Bind) -> bool:
+        """Return whether a source is a small file that services do not seem to keep data in."""
+        file = (self._files.read(bind.mount.source).files or {}).get("")
+        if file is None or not file.content or posixpath.basename(bind.path) in _DATA_NAMES:
+            return False
+        return not file.content.startswith(_SQLITE) and file.content[16:20] != _BOLT
+
+    def _find_writer(self, bind: _Bind) -> _Bind | None:
+        """Return a writable mount above a source, of the source itself, or inside it."""
+        paths = (*_parents(bind.path), bind.path)
+        above = next((self._writers[path] for path in paths if path in self._writers), None)
+        return above or self._writers_below.get(bind.path)
+
+    def _find_former_path(self, bind: _Bind) -> str:
+        """Return where the deployed service has the same relative source, if it writes to it."""
+        before = self._deployed.get((bind.service.name, bind.mount.target))
+        if before is None or before.mount.read_only:
+            return ""
+        relative = posixpath.relpath(bind.path, self._files.folder)
+        tail = "/" + "/".join(part for part in relative.split("/") if part != "..")
+        return before.path if before.path.endswith(tail) else ""
+
+    def _runs_here(self, service: ServiceSpec) -> bool:
+        cluster = self._cluster
+        if cluster.is_local or (cluster.has_one_node and cluster.own_node):
+            return True
+        return not _named_nodes(service).isdisjoint(name.lower() for name in cluster.own_node)
+
+    def _are_together(self, one: ServiceSpec, other: ServiceSpec) -> bool:
+        """Return whether two services always share a node."""
+        if one.name == other.name or self._cluster.has_one_node:
+            return True
+        if _named_nodes(one) & _named_nodes(other):
+            return True
+        return not self._data_of(one).isdisjoint(self._data_of(other))
+
+    def _data_of(self, service: ServiceSpec) -> set[str]:
+        """Return the named volumes and written paths that tie a service to a node."""
+        return {
+            mount.source
+            for mount in service.task.container.mounts
+            if mount.source and (mount.kind is MountKind.VOLUME or mount.source in self._writers)
+        }
+
+    def _explain(self, bind: _Bind) -> tuple[str, str]:
+        """Return why a source with content is not copied, and the closest fix."""
+        source = self._files.read(bind.mount.source)
+        if source.files is None:
+            fix = "put it into the image, or into a named volume with `dray volume cp`"
+            return f"{source.obstacle}, so it is not copied", fix
+        volume = "otherwise use a named volume, and fill it with `dray volume cp`"
+        if not bind.mount.read_only:
+            what = "a data file" if source.kind is SourceKind.FILE else "a directory with content"
+            fix = f"add `:ro` if the service only reads it; {volume}"
+            return f"is {what} and mounted writable, so it is not copied", fix
+        writer = self._find_writer(bind)
+        assert writer is not None, "nothing else keeps a read-only source from being copied"
+        name, path = writer.service.name, self._files.display(writer.path)
+        fix = f"add `:ro` there if {name} only reads it; {volume}"
+        return f"is not copied, because {name} may write to {path}", fix
+
+    def _hint(self, bind: _Bind, fix: str) -> str:
+        hint = fix
+        if self._cluster.own_node and self._files.read(bind.mount.source).has_content:
+            hint += (
+                f"; or run {bind.service.name} here with `deploy.placement.constraints: "
+                f"[node.hostname == {self._cluster.own_node[0]}]`"
+            )
+        return f"{hint}; if the nodes have this path, set `bind.create_host_path: false`"
+
+
+def _binds(project: ProjectSpec) -> Iterator[_Bind]:
+    for service in project.services:
+        for mount in service.task.container.mounts:
+            if mount.kind is MountKind.BIND:
+                yield _Bind(service, mount)
+
+
+def _copies(project: ProjectSpec | None) -> set[tuple[str, str]]:
+    """Return (service, target) of every config and secret that a project mounts."""
+    return {
+        (service.name, file.target)
+        for service in (project.services if project else ())
+        for file in (*service.task.container.configs, *service.task.container.secrets)
+    }
+
+
+def _parents(path: str) -> list[str]:
+    """Return the directories above a path, outermost first, without the root."""
+    return [path[:index] for index in range(1, len(path)) if path[index] == "/"]
+
+
+def _creates_source(mount: Mount) -> bool:
+    """Return whether a node without the source creates it; otherwise the task fails there."""
+    return mount.bind is None or mount.bind.create_host_path
+
+
+def _names_file(mount: Mount) -> bool:
+    """Return whether both ends of a mount are named like a configuration file or a script."""
+    ends = (mount.source, mount.target)
+    return all(_FILE_NAME.fullmatch(posixpath.basename(path)) for path in ends)
+
+
+def _spreads(service: ServiceSpec) -> bool:
+    """Return whether a service starts tasks on nodes that join later, despite its bind mounts."""
+    per_node = service.placement.replicas_per_node_max
+    return service.mode.kind in GLOBAL_KINDS or 0 < per_node < service.mode.replicas
+
+
+def _named_nodes(service: ServiceSpec) -> set[str]:
+    """Return the names, ids and addresses by which constraints tie a service to one node."""
+    return {
+        constraint.value.lower()
+        for constraint in service.placement.constraints
+        if constraint.op is ConstraintOp.EQUAL
+        and constraint.key in _NODE_KEYS
+        and "/" not in constraint.value
+    }
+
+
+def _problem(config: Mapping[str, object], bind: _Bind, message: str, hint: str) -> Problem:
+    """Return a problem at the line of a mount; a service made of a hook has none."""
+    name, services = bind.service.name, config["services"]
+    assert isinstance(services, Mapping)
+    for index, volume in enumerate((services.get(name) or {}).get("volumes") or ()):
+        if volume.get("target") == bind.mount.target:
+            mark = mark_at(config, ("services", name, "volumes", index))
+            position = Position(*mark) if mark else None
+            return Problem(position, f"services.{name}.volumes[{index}]", message, hint)
+    return Problem(None, f"services.{name}.volumes", message, hint)
