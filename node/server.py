@@ -33,7 +33,7 @@ from dray.model import (
     TaskTemplate,
 )
 from dray.names import RandomIds, TaskId
-from dray.node.agent.agent import Agent, AgentParts, AgentSettings
+from dray.node.agent.agent import ADOPTION_WAIT_S, Agent, AgentParts, AgentSettings
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.peers import SUBNET_FACT, is_anybody_there, network_config, subnet_fact
 from dray.node.agent.core.publication import askers
@@ -75,7 +75,7 @@ from dray.node.resources.monitor import MachineMonitor
 from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.interface import Runtime
 from dray.ports import PEER_PORT, STORE_PORT
-from dray.tasks import STOP_GRACE_S, Supervisor
+from dray.tasks import STOP_GRACE_S, Supervisor, first_of
 
 if TYPE_CHECKING:  # their packages would stay in the daemon's memory
     from prometheus_client.registry import Collector
@@ -354,7 +354,7 @@ class _Node:
         self._apply(self._config)
         await asyncio.to_thread(self._metrics.start)
         add = self._supervisor.add
-        add("gossip", self._gossip.run)
+        add("gossip", self._run_gossip)
         add("agent", self._agent.run)
         add("session", self._session.run)
         add("relays", self._relays.run)
@@ -386,6 +386,13 @@ class _Node:
                 running.exception()  # marked as retrieved; it was raised above
             await asyncio.to_thread(self._metrics.stop)
             await self._network.close()
+
+    async def _run_gossip(self) -> None:
+        """Announce this life together with its endpoints: it voids those of the previous one."""
+        await first_of(
+            self._agent.has_published.wait(), self._base.clock.sleep(ADOPTION_WAIT_S + 1)
+        )
+        await self._gossip.run()
 
     async def _drain(self) -> None:
         """Let tasks move to other nodes, if configured; all loops still run."""

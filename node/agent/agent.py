@@ -71,8 +71,9 @@ from dray.node.runtime.interface import (
     RuntimeEventKind,
 )
 
-__all__ = ["Agent", "AgentParts", "AgentSettings"]
+__all__ = ["ADOPTION_WAIT_S", "Agent", "AgentParts", "AgentSettings"]
 
+ADOPTION_WAIT_S: Final = 3.0  # for the engine, before a new daemon publishes its stored tasks
 RESYNC_EVERY_S: Final = 30.0  # the engine's list is compared with ours: an event may be lost
 ENGINE_RETRY_S: Final = 0.5
 END_TOLD_S: Final = 0.5  # for so long the leader is told of an end, so that no round misses it
@@ -161,6 +162,8 @@ class Agent:
         self._published_facts: dict[ServiceKey, object] = {}
         self._published: AssignedTasks | None = None
         self._serving: tuple[TaskState, ...] = ()
+        self.has_published = asyncio.Event()
+        self._is_adopted = False
         self._is_reboot = False
         self._is_ending = False
         self._joined = Signal()
@@ -410,7 +413,10 @@ class Agent:
         async with asyncio.TaskGroup() as group:
             group.create_task(self.tasks.run(), name="store tasks")
             group.create_task(self.singletons.run(), name="singletons")
+            stored = group.create_task(self._publish_stored(), name="stored endpoints")
             await self._adopt()
+            stored.cancel()
+            self._is_adopted = True
             await self.singletons.adopted()
             self._group = group
             try:
@@ -646,7 +652,13 @@ class Agent:
             number = self.tasks.changed.number
             self._publish()
 
+    async def _publish_stored(self) -> None:
+        """Publish the stored tasks if the engine is slow, so that their connections survive."""
+        await self._clock.sleep(ADOPTION_WAIT_S)
+        self._publish()
+
     def _publish(self) -> None:
+        self.has_published.set()
         if self.assigned is None:
             return
         states = tuple(self.tasks.states.values())
@@ -668,6 +680,9 @@ class Agent:
 
     def _as_served(self, state: TaskState) -> TaskState | None:
         """Return a task as peers see it; None: it has no endpoint."""
+        if not self._is_adopted:  # it may have ended while no daemon ran: a last resort
+            may_run = is_served(state) and not self._is_reboot
+            return replace(state, health=Health.STARTING) if may_run else None
         if not is_served(state):
             return state if is_returning(state) else None
         if state.container_id not in self._ended:

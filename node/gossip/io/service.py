@@ -34,6 +34,7 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.node.gossip.core.config import Identity, Parameters
+from dray.node.gossip.core.facts.carryover import Carryover
 from dray.node.gossip.core.facts.packing import pack_service, service_fact_name
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.gossip.core.interface import (
@@ -127,6 +128,7 @@ class GossipService:
         self._sealer: Sealer | None = None
         view: FactView = FactStore().view()
         self._view = self._announced = view
+        self._carryover = Carryover(view)
         self._findings = _Findings()
         self._evidence_number = 0
         self._late_s: deque[float] = deque(maxlen=LATENESS_KEPT)
@@ -302,6 +304,7 @@ class GossipService:
         rng = random.Random(self._rng.random())
         first = self._runs * SEQUENCES_APART + self._announced.sequence
         self._core = SwimCore(config.identity, config.parameters, rng, first)
+        self._carryover = Carryover(self._core.view())
         bound = sockets.bind(config.identity.address, is_sealed=self._sealer is not None)
         try:
             self._driver = Driver(self._core, bound, self._tell, self._sealer)
@@ -382,12 +385,14 @@ class GossipService:
         """Put new values where the daemon's loop reads them, and wake who waits for them."""
         assert self._core is not None, "only a core has news"
         assert self._home is not None, "it runs, so somebody runs it"
-        view: FactView = self._core.view()
-        self._view = view
+        stored, now_s = self._core.view(), time.monotonic()
         if isinstance(effect, ViewChanged):
-            self._announced = view
-        else:
-            now_s = time.monotonic()
+            self._carryover.follow(stored, effect.keys, now_s)
+        has_expired = effect is None and self._carryover.expire(stored, now_s)
+        self._view = self._carryover.view(stored)
+        if has_expired or isinstance(effect, ViewChanged):
+            self._announced = self._view
+        if not isinstance(effect, ViewChanged):
             self._findings = _Findings(
                 now_s,
                 self._core.evidence(now_s),
@@ -396,7 +401,7 @@ class GossipService:
             )
         if isinstance(effect, EvidenceChanged):
             self._evidence_number += 1
-        if effect is not None and not self._is_told:
+        if (has_expired or effect is not None) and not self._is_told:
             self._is_told = True
             self._home.call_soon_threadsafe(self._wake)
 

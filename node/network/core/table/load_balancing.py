@@ -22,7 +22,7 @@ from dray.model import (
     PublishMode,
     ServiceFacts,
 )
-from dray.node.core.usable_endpoints import select, weighted
+from dray.node.core.usable_endpoints import Standing, has_ready, select, standing, weighted
 from dray.node.network.core.table.ruleset import (
     PLACES_MAX,
     STATICS,
@@ -187,14 +187,17 @@ def membership_entries(
 def flow_addresses(views: Iterable[EndpointView], layout: Layout) -> frozenset[str]:
     """Return the addresses of containers whose connections are kept, draining endpoints included.
 
-    They are kept when only the daemon of a node is down. Containers in the network mode "host" are
-    left out, as the machine's other connections have the same address.
+    They are kept when only the daemon of a node is down. Those to a silent node are kept until
+    another endpoint is ready: before that a client gains nothing by reconnecting, and the link may
+    return. Containers in the network mode "host" are left out, as the machine's other connections
+    have the same address.
     """
+    views = tuple(views)
+    ended_from = Standing.LOST if has_ready(views) else Standing.GONE
     return frozenset(
         view.endpoint.address
         for view in views
-        if view.endpoint.address and view.member_state is not MemberState.LEFT
-        if view.member_state is not MemberState.DEAD or view.is_daemon_down
+        if view.endpoint.address and standing(view)[0] < ended_from
         if layout.holds(view.endpoint.address)
     )
 

@@ -185,6 +185,17 @@ def test_whose_connections_go_on() -> None:
     assert flow_addresses([*views, left_alone], LAYOUT) == {ONE, TWO, THREE}
 
 
+def test_connections_to_a_silent_node_last_until_another_endpoint_is_ready() -> None:
+    """They survive a link loss unless clients have somewhere better to go."""
+    silent = view(1, state=MemberState.DEAD)
+    ready = view(2)
+    starting = replace(ready, endpoint=replace(ready.endpoint, health=Health.STARTING))
+    assert flow_addresses([silent], LAYOUT) == {ONE}
+    assert flow_addresses([silent, starting], LAYOUT) == {ONE, TWO}
+    assert flow_addresses([silent, ready], LAYOUT) == {TWO}
+    assert flow_addresses([view(1, state=MemberState.LEFT)], LAYOUT) == set()
+
+
 def test_containers_on_their_machines_own_stack() -> None:
     """Their address is the node's: VIPs lead to it; ports, filter and flows leave it alone."""
     near = view(1)

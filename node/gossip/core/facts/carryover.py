@@ -1,0 +1,172 @@
+"""Keeps the facts of a restarted daemon readable until its new life has replaced them. Pure.
+
+The store deletes a node's facts with the first word of a newer life, and that word travels ahead
+of the new facts. Readers would take the gap for the end of the node's containers: they would reset
+connections, drop names and remove the route to its subnet. So the views that readers get still have
+the old facts, each until its successor arrives, for at most `CARRY_S`. Their endpoints keep the
+standing that they had: a daemon that is back proves nothing about its containers.
+
+Nothing here is gossiped, and no digest includes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dray.model import (
+    EndpointView,
+    Fact,
+    FactKey,
+    FactView,
+    Member,
+    MemberState,
+    ServiceFacts,
+    ServiceKey,
+)
+from dray.names import NodeId
+from dray.node.gossip.core.facts.packing import service_of_fact, unpack_service
+from dray.node.gossip.core.members.rumours import is_daemon_down
+
+__all__ = ["CARRY_S", "Carryover"]
+
+CARRY_S: Final = 10.0  # facts take 6 s at worst to spread under heavy packet loss
+
+
+@dataclass(frozen=True, slots=True)
+class _Carried:
+    """A fact of an earlier life, the member as it was then, and the expiry (monotonic)."""
+
+    fact: Fact
+    member: Member
+    expires_s: float
+
+
+_ByService = Mapping[ServiceKey, list[tuple[Member, ServiceFacts]]]
+
+
+class Carryover:
+    """Turns the successive views of a store into the views that readers get."""
+
+    def __init__(self, first: FactView) -> None:
+        """Start from a view, with nothing carried over."""
+        self._last = first
+        self._facts: dict[FactKey, _Carried] = {}  # replaced, never changed: views share it
+        self._services: _ByService = {}
+        self._expiries = 0
+        self._expired_at = 0
+        self._carried_at = 0
+
+    def follow(self, view: FactView, changed: Iterable[FactKey], now_s: float) -> None:
+        """Take the store's next view, and the keys of the facts that changed with it."""
+        last, self._last = self._last, view
+        facts = {key: old for key, old in self._facts.items() if view.fact(key) is None}
+        for key in changed:
+            before, after = last.member(key.node_id), view.member(key.node_id)
+            old = last.fact(key)
+            if old is None or before is None or after is None or view.fact(key) is not None:
+                continue
+            if after.life > old.version.life:
+                facts[key] = _Carried(old, before, now_s + CARRY_S)
+        if facts or self._facts:
+            self._carried_at = view.sequence + self._expiries
+            self._keep(facts)
+
+    def expire(self, view: FactView, now_s: float) -> bool:
+        """Drop the facts that no successor has replaced in time; return whether there were any."""
+        kept = {key: old for key, old in self._facts.items() if now_s < old.expires_s}
+        if len(kept) == len(self._facts):
+            return False
+        self._keep(kept)
+        self._expiries += 1
+        self._expired_at = view.sequence + self._expiries
+        return True
+
+    def view(self, view: FactView) -> FactView:
+        """Return a view of the store with the facts that are carried over."""
+        if not (self._carried_at or self._expiries):
+            return view
+        numbers = (self._expiries, self._expired_at, self._carried_at)
+        return _View(view, self._facts, self._services, *numbers)
+
+    def _keep(self, facts: dict[FactKey, _Carried]) -> None:
+        if facts == self._facts:
+            return
+        services: dict[ServiceKey, list[tuple[Member, ServiceFacts]]] = {}
+        for key, old in facts.items():
+            service = service_of_fact(key.name)
+            if service is not None and old.fact.value is not None:
+                published = unpack_service(service, old.fact.value)
+                if isinstance(published, ServiceFacts):
+                    services.setdefault(service, []).append((old.member, published))
+        self._facts, self._services = facts, services
+
+
+@dataclass(frozen=True, slots=True)
+class _View:
+    """A `FactView` of the store's facts and of those that are carried over.
+
+    Attributes:
+        _store: The store's view.
+        _facts: The facts that are carried over.
+        _services: What they say of services.
+        _expiries: How often some expired. The store does not count that as a change, so this is
+            added to its sequence.
+        _expired_at: The sequence of the last expiry.
+        _carried_at: The last sequence at which facts were carried over or replaced.
+    """
+
+    _store: FactView
+    _facts: Mapping[FactKey, _Carried]
+    _services: _ByService
+    _expiries: int
+    _expired_at: int
+    _carried_at: int
+
+    @property
+    def sequence(self) -> int:
+        return self._store.sequence + self._expiries
+
+    def members(self) -> Iterator[Member]:
+        return self._store.members()
+
+    def member(self, node_id: NodeId) -> Member | None:
+        return self._store.member(node_id)
+
+    def services(self) -> Iterator[ServiceKey]:
+        return iter(sorted({*self._store.services(), *self._services}))
+
+    def service(self, service: ServiceKey) -> ServiceFacts | None:
+        facts = self._store.service(service)
+        if service not in self._services:
+            return facts
+        endpoints = tuple(view.endpoint for view in self.endpoints(service))
+        return replace(facts or self._services[service][0][1], endpoints=endpoints)
+
+    def endpoints(self, service: ServiceKey) -> tuple[EndpointView, ...]:
+        if service not in self._services:
+            return self._store.endpoints(service)
+        views = list(self._store.endpoints(service))
+        for before, facts in self._services[service]:
+            now = self._store.member(before.node_id)
+            if now is not None:
+                member = before if now.state is MemberState.ALIVE else now
+                about = (member.node_id, member.state, is_daemon_down(member))
+                views += [EndpointView(endpoint, *about) for endpoint in facts.endpoints]
+        views.sort(key=lambda view: (view.endpoint.slot.slot, view.node_id, view.endpoint.task_id))
+        return tuple(views)
+
+    def fact(self, key: FactKey) -> Fact | None:
+        return self._store.fact(key) or (self._facts[key].fact if key in self._facts else None)
+
+    def changed_since(self, sequence: int) -> frozenset[ServiceKey] | None:
+        if sequence < self._expired_at:
+            return None
+        changed = self._store.changed_since(sequence - self._expiries)
+        return None if changed is None else changed.union(self._services)
+
+    def only_adds_since(self, sequence: int) -> bool:
+        if sequence < max(self._expired_at, self._carried_at):
+            return False
+        return self._store.only_adds_since(sequence - self._expiries)

@@ -1,0 +1,40 @@
+"""What a daemon that has just started publishes of the containers that its predecessor left."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from dray.model import AttemptState, Health, ServiceKey
+from dray.node.agent import agent
+from dray.node.agent.standalone import NoDiscovery
+from tests.node_agent import a_task
+from tests.unit.node.agent.test_agent import FakeRig
+
+WEB = ServiceKey("shop", "web")
+
+
+def healths(rig: FakeRig) -> list[Health]:
+    """Return the health of each published endpoint."""
+    return [endpoint.health for endpoint in rig.discovery.services[WEB].endpoints]
+
+
+async def test_stored_endpoints_are_a_last_resort_while_the_engine_is_away(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They keep their connections, and are ready again once the engine has confirmed them."""
+    monkeypatch.setattr(agent, "ADOPTION_WAIT_S", 0.0)
+    rig = await asyncio.to_thread(FakeRig, tmp_path / "node")
+    async with rig.daemon():
+        await rig.assign(a_task(1))
+        await rig.reached(AttemptState.RUNNING)
+    rig.engine.go_away()
+    rig.discovery = NoDiscovery()
+    async with rig.daemon() as restarted, asyncio.timeout(rig.wait_s):
+        await restarted.has_published.wait()
+        assert healths(rig) == [Health.STARTING]
+        rig.engine.come_back()
+        while healths(rig) != [Health.NONE]:
+            await rig.discovery.changed.wait(rig.discovery.changed.number)

@@ -1,0 +1,90 @@
+"""Readers keep the facts of a restarted daemon until its new life has replaced them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from dray.model import Fact, FactKey, FactView, Member, MemberState, ReachKind
+from dray.node.core.usable_endpoints import Standing, standing
+from dray.node.gossip.core.facts.carryover import CARRY_S, Carryover
+from dray.node.gossip.core.facts.store import FactStore
+from tests.contract.facts.builders import WEB, fact, member, node_id, service_fact
+
+SUBNET = FactKey(node_id("a"), "node:subnet")
+
+
+class Reader:
+    """A store and its carryover, with node "a" running slots 1 and 2."""
+
+    def __init__(self) -> None:
+        self.store = FactStore()
+        self.carryover = Carryover(self.store.view())
+        self.hear(
+            member("a"), fact("a", SUBNET.name, b"net"), service_fact("a", 1, 2, vip="10.0.0.9")
+        )
+
+    def hear(self, *changes: Member | Fact) -> FactView:
+        """Apply changes one by one; return the view that readers get."""
+        for change in changes:
+            if isinstance(change, Member):
+                self.store.put_member(change)
+            else:
+                self.store.merge(change, 0.0)
+            self.carryover.follow(self.store.view(), self.store.take_changed_keys(), 0.0)
+        return self.carryover.view(self.store.view())
+
+
+def slots(view: FactView) -> list[int]:
+    """Return the slots of the service's endpoints."""
+    return [found.endpoint.slot.slot for found in view.endpoints(WEB)]
+
+
+def test_a_new_life_drops_nothing_before_its_facts_arrive() -> None:
+    """Endpoints, the VIP and the subnet stay, also over two restarts; then the new facts count."""
+    reader = Reader()
+    before = reader.hear()
+    between = reader.hear(member("a", life=2), member("a", life=3))
+    assert list(between.services()) == [WEB]
+    assert between.service(WEB) == before.service(WEB)
+    assert between.endpoints(WEB) == before.endpoints(WEB)
+    assert between.fact(SUBNET) == before.fact(SUBNET)
+    after = reader.hear(service_fact("a", 2, life=3))
+    assert slots(after) == [2]
+    assert after.changed_since(between.sequence) == {WEB}
+    assert slots(between) == [1, 2]
+
+
+def test_old_endpoints_keep_their_standing() -> None:
+    """A node that is back after a power cut does not make its old endpoints ready."""
+    for seen, kept in ((ReachKind.SILENT, Standing.LOST), (ReachKind.REFUSED, Standing.RESERVE)):
+        dead = replace(member("a", MemberState.DEAD), seen=seen)
+        view = Reader().hear(dead, member("a", life=2))
+        assert [standing(found)[0] for found in view.endpoints(WEB)] == [kept, kept]
+
+
+def test_what_the_new_life_does_not_publish_expires() -> None:
+    """Readers see the expiry as a newer view, and later changes as usual."""
+    reader = Reader()
+    between = reader.hear(member("a", life=2))
+    assert not reader.carryover.expire(reader.store.view(), CARRY_S - 1)
+    assert reader.carryover.expire(reader.store.view(), CARRY_S)
+    expired = reader.hear()
+    assert (slots(expired), list(expired.services()), expired.fact(SUBNET)) == ([], [], None)
+    assert expired.sequence > between.sequence
+    assert expired.changed_since(between.sequence) is None
+    assert expired.changed_since(expired.sequence) == frozenset()
+    assert reader.hear(service_fact("a", 3, life=2)).changed_since(expired.sequence) == {WEB}
+
+
+def test_a_withdrawn_fact_is_gone_at_once() -> None:
+    """Only a new life carries facts over."""
+    assert slots(Reader().hear(service_fact("a", version=2))) == []
+
+
+def test_losing_an_old_endpoint_is_urgent() -> None:
+    """The store sees the new fact as an addition; for readers it removes an endpoint."""
+    reader = Reader()
+    reader.hear(member("b"), service_fact("b", 3), member("a", life=2))
+    between = reader.hear(fact("a", SUBNET.name, b"net", life=2))
+    after = reader.hear(service_fact("a", 2, life=2, version=2))
+    assert not after.only_adds_since(between.sequence)
