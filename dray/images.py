@@ -7,17 +7,25 @@ from typing import Final
 
 __all__ = [
     "DOCKER_HUB",
+    "LOOKUPS_MAX",
+    "copy_reference",
     "full_name",
+    "is_digest",
     "is_meant",
     "is_reference",
     "is_sent",
     "names_registry",
     "registry_of",
+    "repository_of",
     "sent_reference",
+    "short_digests",
 ]
 
 DOCKER_HUB: Final = "docker.io"  # the registry of references that name none
+LOOKUPS_MAX: Final = 100  # images in one `ImageQuery`
 _HUB_OF_OLD: Final = "index.docker.io"
+_DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
+_LONG_DIGEST: Final = re.compile(r"(sha256:[0-9a-f]{12})[0-9a-f]{52}")
 
 _SENT: Final = re.compile(r":(?:.*-)?dray-[0-9a-f]{12}$")
 _TAG_LENGTH_MAX: Final = 128
@@ -90,3 +98,29 @@ def full_name(reference: str) -> str:
         last += ":latest"
     name = f"{place}{slash}{last}".removeprefix(f"{DOCKER_HUB}/").removeprefix("library/")
     return f"{name}{at}{digest}"
+
+
+def repository_of(reference: str) -> str:
+    """Return a reference in its one form, without tag and digest."""
+    return full_name(reference.partition("@")[0]).rpartition(":")[0]
+
+
+def is_digest(text: str) -> bool:
+    """Return whether a text is a digest that an image can be pinned to."""
+    return _DIGEST.fullmatch(text) is not None
+
+
+def short_digests(text: str) -> str:
+    """Return a text with its digests cut to 12 digits, as Docker shows ids."""
+    return _LONG_DIGEST.sub(r"\1", text)
+
+
+def copy_reference(reference: str) -> str:
+    """Return the name that an image gets when it is copied from another node.
+
+    Only a pull gives an image a digest, so a copy has its digest in a tag.
+    """
+    digest = reference.partition("@")[2]
+    if not digest:
+        return reference
+    return f"{repository_of(reference)}:dray-copy-{digest.partition(':')[2][:64]}"

@@ -39,6 +39,8 @@ from dray.views import (
     ExecStart,
     ImageFetch,
     ImageIdentity,
+    ImageLookup,
+    ImageQuery,
     LogQuery,
     Orphan,
     PortTarget,
@@ -384,6 +386,8 @@ class OpenRelay:
     storage: StorageQuery | None = None
     remove_storage: StorageRemoval | None = None
     usage: UsageQuery | None = None
+    inspect_images: ImageQuery | None = None
+    save_image: ImageLookup | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -287,6 +287,31 @@ class StreamCalls(ClientCore):
         async for message in replies:
             yield from_proto(message, views.FetchImageResponse)
 
+    async def inspect_images(
+        self, node: str, query: views.ImageQuery, *, project: str = ""
+    ) -> AsyncGenerator[views.ImageInfo, None]:
+        """Have a node look images up in its engine or in their registries; yield each result.
+
+        Args:
+            node: Its name or id.
+            query: Which images, and where to look.
+            project: Whose credentials serve for images without any; empty: none do.
+
+        Raises:
+            NotFound: There is no such node.
+            DrayError: It was refused or broke off; another try may succeed.
+        """
+        request = cluster_pb2.InspectImagesRequest(
+            header=self.header(),
+            node=node,
+            query=to_proto(query, stream_pb2.ImageQuery),
+            project=project,
+        )
+        await self._find()
+        replies = self.channels.stream("InspectImages", request, cluster_pb2.InspectImagesResponse)
+        async for message in replies:
+            yield from_proto(message, views.InspectImagesResponse).image
+
     async def list_storage(self, node: str, *, with_sizes: bool = False) -> views.StorageAnswer:
         """Return the images and volumes that a node's engine stores.
 

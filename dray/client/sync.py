@@ -204,6 +204,7 @@ class SyncClient:
     stream_logs = _iterating(Client.stream_logs)
     watch = _iterating(Client.watch)
     fetch_image = _iterating(Client.fetch_image)
+    inspect_images = _iterating(Client.inspect_images)
     list_storage = _waiting(Client.list_storage)
     remove_storage = _iterating(Client.remove_storage)
     copy_from_task = _iterating(Client.copy_from_task)

@@ -128,7 +128,7 @@ class ServiceRecord:
         return TaskSpecEntry(
             ServiceKey(self.project, spec.name),
             self.revision,
-            spec.task,
+            spec.pinned_task,
             spec.ports,
             spec.depends_on,
             is_job=spec.mode.kind in JOB_KINDS,

@@ -23,6 +23,7 @@ __all__ = [
     "HealthcheckKind",
     "Hook",
     "ImageOptions",
+    "ImagePin",
     "Logging",
     "Mount",
     "MountKind",
@@ -249,6 +250,22 @@ class ImageOptions:
     platform: str = ""
     pull_policy: PullPolicy = PullPolicy.MISSING
     pull_refresh_after_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class ImagePin:
+    """The one image that all tasks of a revision run.
+
+    Attributes:
+        digest: Digest of its manifest or index in the registry, "sha256:…".
+        resolved_unix_s: When the tag was first seen to have this digest.
+        is_adopted: Tasks that were started without a pin run this image, and are not replaced
+            for it.
+    """
+
+    digest: str
+    resolved_unix_s: float = 0.0
+    is_adopted: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,8 +1,9 @@
 """A service as it was asked for: how many tasks, where, how reached, how replaced.
 
 `ServiceSpec.keeps_tasks_of` decides what a change replaces. `TaskTemplate` makes a task: a change
-in it replaces running ones, but for the restart rule; so does one of `ports`. Everything else
-(replicas, placement, update policy …) changes without touching a healthy container.
+in it replaces running ones, but for the restart rule; so does one of `ports` or of the pinned
+image. Everything else (replicas, placement, update policy …) changes without touching a healthy
+container.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import enum
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.model.container import ContainerSpec
+from dray.model.container import ContainerSpec, ImageOptions, ImagePin, PullPolicy
 from dray.model.extensions import ServiceExtensions
 from dray.model.ports import PublishedPort
 from dray.model.resources import ResourceReservations
@@ -333,6 +334,7 @@ class ServiceSpec:
         depends_on: Which services come first, sorted by name.
         labels: Labels of the service itself (`deploy.labels`).
         dray: What `x-dray` says.
+        image_pin: What the tag of its image was resolved to; None: every node resolves it.
     """
 
     name: str
@@ -346,6 +348,25 @@ class ServiceSpec:
     depends_on: tuple[Dependency, ...] = ()
     labels: StringMap = ()
     dray: ServiceExtensions = ServiceExtensions()
+    image_pin: ImagePin | None = None
+
+    @property
+    def pinned_image(self) -> ImageOptions:
+        """The image as nodes pull it: by its digest if it is pinned, which needs no second pull."""
+        image = self.task.container.image
+        if self.image_pin is None:
+            return image
+        reference = f"{image.reference.partition('@')[0]}@{self.image_pin.digest}"
+        is_never = image.pull_policy is PullPolicy.NEVER
+        policy = PullPolicy.NEVER if is_never else PullPolicy.MISSING
+        return ImageOptions(reference, image.platform, policy)
+
+    @property
+    def pinned_task(self) -> TaskTemplate:
+        """What makes a task, with `pinned_image`."""
+        if self.image_pin is None:
+            return self.task
+        return replace(self.task, container=replace(self.task.container, image=self.pinned_image))
 
     @property
     def replicas_most(self) -> int:
@@ -359,13 +380,20 @@ class ServiceSpec:
         """Return it with another number of replicas."""
         return replace(self, mode=replace(self.mode, replicas=replicas))
 
+    def has_pin_of(self, other: ServiceSpec) -> bool:
+        """Return whether the pins of two revisions mean the same image, given the same tag."""
+        if self.image_pin is not None and other.image_pin is not None:
+            return self.image_pin.digest == other.image_pin.digest
+        pin = self.image_pin or other.image_pin
+        return pin is None or pin.is_adopted
+
     def keeps_tasks_of(self, other: ServiceSpec) -> bool:
         """Return whether tasks of another revision go on under this one.
 
         They do if new ones would be the same. Another restart rule holds for them at once. Only
         tasks that were begun as singletons run by grants.
         """
-        if self.dray.singleton != other.dray.singleton:
+        if self.dray.singleton != other.dray.singleton or not self.has_pin_of(other):
             return False
         if self.ports != other.ports and _asked(self.ports) != _asked(other.ports):
             return False

@@ -10,6 +10,10 @@ __all__ = [
     "FetchImageResponse",
     "ImageFetch",
     "ImageIdentity",
+    "ImageInfo",
+    "ImageLookup",
+    "ImageQuery",
+    "InspectImagesResponse",
     "LoadImageResponse",
 ]
 
@@ -53,3 +57,53 @@ class FetchImageResponse:
     header: ResponseHeader | None = None
     done_bytes: int = 0
     total_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class ImageLookup:
+    """An image to look up, without pulling it.
+
+    Attributes:
+        reference: Its reference.
+        image_id: Id of a local image of that repository, which is meant instead; empty: none.
+        platform: "linux/arm64": a local image of another platform counts as missing. Empty: any.
+        auth: As `ImageFetch.auth`.
+    """
+
+    reference: str
+    image_id: str = ""
+    platform: str = ""
+    auth: bytes = field(default=b"", repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class ImageQuery:
+    """At most 100 images to look up in a node's engine, or with `in_registry` in their registry."""
+
+    images: tuple[ImageLookup, ...] = ()
+    in_registry: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ImageInfo:
+    """What a node found about one image.
+
+    Attributes:
+        index: Position of the image in the query.
+        image_id: The engine's id of it; empty: the node lacks it, or the registry was asked.
+        digests: Its digests in its repository; none: it was built or loaded, or there is a problem.
+        problem: Why the registry gave no digest; empty: it gave one, or was not asked.
+    """
+
+    index: int = 0
+    image_id: str = ""
+    digests: tuple[str, ...] = ()
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class InspectImagesResponse:
+    """What a node found about one image of a query."""
+
+    header: ResponseHeader | None = None
+    image: ImageInfo = ImageInfo()

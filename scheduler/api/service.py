@@ -95,6 +95,9 @@ class ClusterService:
         handlers["FetchImage"] = _handler(
             grpc.unary_stream_rpc_method_handler, self._streams.fetch_image, "FetchImage"
         )
+        handlers["InspectImages"] = _handler(
+            grpc.unary_stream_rpc_method_handler, self._streams.inspect_images, "InspectImages"
+        )
         handlers["ListStorage"] = _handler(
             grpc.unary_stream_rpc_method_handler, self._streams.list_storage, "ListStorage"
         )

@@ -25,6 +25,7 @@ from dray.scheduler.nodes.streams import NodeStreams
 from dray.views import (
     DnsAnswer,
     ExecOutput,
+    ImageInfo,
     LogLines,
     LogNotice,
     MembersAnswer,
@@ -217,6 +218,8 @@ def _output(kind: str | None, request: node_pb2.RelayRequest) -> RelayOutput | N
             return from_proto(request.dns, DnsAnswer, name="dns")
         case "pull":
             return from_proto(request.pull, PullProgress, name="pull")
+        case "image":
+            return from_proto(request.image, ImageInfo, name="image")
         case "storage":
             return from_proto(request.storage, StorageAnswer, name="storage")
         case "removed":

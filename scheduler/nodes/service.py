@@ -39,13 +39,15 @@ from dray.model import (
     StoreRevision,
     WitnessEvidence,
 )
-from dray.names import NodeId, SchedulerId, id_bytes, id_text
+from dray.names import NodeId, SchedulerId, TaskId, id_bytes, id_text
 from dray.scheduler.access.callers import Callers
 from dray.scheduler.access.core.authorities import id_of, in_use
 from dray.scheduler.api.core.interfaces import Leadership
 from dray.scheduler.nodes.core.admission import Registration, foreign, refusal, registration
 from dray.scheduler.nodes.core.assignment_push import assignment_push
+from dray.scheduler.nodes.core.image_sources import image_sources
 from dray.scheduler.nodes.fair_turns import Turns
+from dray.scheduler.nodes.image_copies import ImageCopies
 from dray.scheduler.nodes.move_notice import tell_move
 from dray.scheduler.nodes.old_keys import retire_keys
 from dray.scheduler.nodes.relays import RELAY_OPENS_WITHIN_S, Relays
@@ -134,6 +136,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         self._taken: set[int] = set()  # subnets, by position, of nodes that are being registered
         self._callers: Callers | None = None
         self.relays = Relays(self._current_streams, random_bits=random_bits, clock=clock)
+        self._image_copies = ImageCopies(self.relays)
 
     def add_to(self, server: grpc.aio.Server, callers: Callers | None = None) -> None:
         """Register all calls with a server that is not started yet.
@@ -512,6 +515,25 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             raise PermissionDenied(f"no task of node {node_id} uses {ref.key} of {request.project}")
         record = await self._read_content(request.project, ref)
         return node_pb2.GetContentResponse(content=record.content, salt=record.salt)
+
+    async def CopyImage(self, request: Any, context: Any) -> None:  # type: ignore[override]
+        """Send a node the image of one of its tasks, from another node."""
+        try:
+            node_id, task_id = NodeId(id_text(request.node_id)), TaskId(id_text(request.task_id))
+            self._check_caller(context, node_id)
+            streams = self._current_streams()
+            seen = streams.observations
+            if not seen.is_up(node_id) or seen.life(node_id) != request.life:
+                raise PermissionDenied(f"node {node_id} has no stream with life {request.life}")
+            infos = filter(None, map(seen.info, streams.connected()))
+            platforms = {info.node_id: info.platform for info in infos}
+            attempts = seen.observed().attempts
+            sources = image_sources(self._snapshot(), attempts, platforms, node_id, task_id)
+            async with contextlib.aclosing(self._image_copies.archive(sources)) as pieces:
+                async for piece in pieces:
+                    await context.write(node_pb2.CopyImageResponse(archive=piece))
+        except DrayError as error:
+            await context.abort(grpc.StatusCode(_status(error)), error.message)
 
     async def Relay(self, request_iterator: Any, context: Any) -> None:  # type: ignore[override]
         """Carry one call of a user to the node; see node.proto."""

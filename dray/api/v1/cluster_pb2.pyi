@@ -4996,6 +4996,74 @@ class FetchImageResponse(_message.Message):
 Global___FetchImageResponse: _TypeAlias = FetchImageResponse  # noqa: Y015
 
 @_typing.final
+class InspectImagesRequest(_message.Message):
+    """Asks a node about images."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    QUERY_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    """The node, by name or id."""
+    project: _builtins.str
+    """Name of the project whose credentials serve for images without any; empty: none do."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def query(self) -> _stream_pb2.ImageQuery:
+        """The images."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        node: _builtins.str = ...,
+        query: _stream_pb2.ImageQuery | None = ...,
+        project: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "query", b"query"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "node", b"node", "project", b"project", "query", b"query"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___InspectImagesRequest: _TypeAlias = InspectImagesRequest  # noqa: Y015
+
+@_typing.final
+class InspectImagesResponse(_message.Message):
+    """One message for each image, in the order in which they are found."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    IMAGE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """Who answers; in the first message only."""
+
+    @_builtins.property
+    def image(self) -> _stream_pb2.ImageInfo:
+        """What was found."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        image: _stream_pb2.ImageInfo | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "image", b"image"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "image", b"image"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___InspectImagesResponse: _TypeAlias = InspectImagesResponse  # noqa: Y015
+
+@_typing.final
 class GetUsageHistoryRequest(_message.Message):
     """Asks what a node has used in the last hour."""
 

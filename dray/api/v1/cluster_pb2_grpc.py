@@ -260,6 +260,11 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.FetchImageRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.FetchImageResponse.FromString,
                 _registered_method=True)
+        self.InspectImages = channel.unary_stream(
+                '/dray.api.v1.ClusterService/InspectImages',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectImagesRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectImagesResponse.FromString,
+                _registered_method=True)
         self.ListStorage = channel.unary_stream(
                 '/dray.api.v1.ClusterService/ListStorage',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListStorageRequest.SerializeToString,
@@ -677,6 +682,13 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def InspectImages(self, request, context):
+        """Has a node look images up in its engine or in their registries, without pulling them.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListStorage(self, request, context):
         """Lists the images and volumes that a node's engine stores.
         """
@@ -1031,6 +1043,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.FetchImage,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.FetchImageRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.FetchImageResponse.SerializeToString,
+            ),
+            'InspectImages': grpc.unary_stream_rpc_method_handler(
+                    servicer.InspectImages,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectImagesRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectImagesResponse.SerializeToString,
             ),
             'ListStorage': grpc.unary_stream_rpc_method_handler(
                     servicer.ListStorage,
@@ -2339,6 +2356,33 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/FetchImage',
             dray_dot_api_dot_v1_dot_cluster__pb2.FetchImageRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.FetchImageResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def InspectImages(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/InspectImages',
+            dray_dot_api_dot_v1_dot_cluster__pb2.InspectImagesRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.InspectImagesResponse.FromString,
             options,
             channel_credentials,
             insecure,

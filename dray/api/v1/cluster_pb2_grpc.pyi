@@ -151,6 +151,8 @@ class ClusterServiceStub:
     """Gives a node an image that no registry has."""
     FetchImage: _grpc.UnaryStreamMultiCallable[_cluster_pb2.FetchImageRequest, _cluster_pb2.FetchImageResponse]
     """Has a node fetch an image from its registry, ahead of the tasks that need it there."""
+    InspectImages: _grpc.UnaryStreamMultiCallable[_cluster_pb2.InspectImagesRequest, _cluster_pb2.InspectImagesResponse]
+    """Has a node look images up in its engine or in their registries, without pulling them."""
     ListStorage: _grpc.UnaryStreamMultiCallable[_cluster_pb2.ListStorageRequest, _cluster_pb2.ListStorageResponse]
     """Lists the images and volumes that a node's engine stores."""
     MoveVolume: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.MoveVolumeRequest, _cluster_pb2.MoveVolumeResponse]
@@ -297,6 +299,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Gives a node an image that no registry has."""
     FetchImage: _aio.UnaryStreamMultiCallable[_cluster_pb2.FetchImageRequest, _cluster_pb2.FetchImageResponse]  # type: ignore[assignment]
     """Has a node fetch an image from its registry, ahead of the tasks that need it there."""
+    InspectImages: _aio.UnaryStreamMultiCallable[_cluster_pb2.InspectImagesRequest, _cluster_pb2.InspectImagesResponse]  # type: ignore[assignment]
+    """Has a node look images up in its engine or in their registries, without pulling them."""
     ListStorage: _aio.UnaryStreamMultiCallable[_cluster_pb2.ListStorageRequest, _cluster_pb2.ListStorageResponse]  # type: ignore[assignment]
     """Lists the images and volumes that a node's engine stores."""
     MoveVolume: _aio.UnaryUnaryMultiCallable[_cluster_pb2.MoveVolumeRequest, _cluster_pb2.MoveVolumeResponse]  # type: ignore[assignment]
@@ -710,6 +714,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.FetchImageResponse], _abc.AsyncIterator[_cluster_pb2.FetchImageResponse]]:
         """Has a node fetch an image from its registry, ahead of the tasks that need it there."""
+
+    @_abc_1.abstractmethod
+    def InspectImages(
+        self,
+        request: _cluster_pb2.InspectImagesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.InspectImagesResponse], _abc.AsyncIterator[_cluster_pb2.InspectImagesResponse]]:
+        """Has a node look images up in its engine or in their registries, without pulling them."""
 
     @_abc_1.abstractmethod
     def ListStorage(

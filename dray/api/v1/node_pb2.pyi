@@ -1496,6 +1496,58 @@ class GetContentResponse(_message.Message):
 Global___GetContentResponse: _TypeAlias = GetContentResponse  # noqa: Y015
 
 @_typing.final
+class CopyImageRequest(_message.Message):
+    """Asks for the image of a task."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    LIFE_FIELD_NUMBER: _builtins.int
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.bytes
+    """The node that asks."""
+    life: _builtins.int
+    """Its life; only that of its session is answered."""
+    task_id: _builtins.bytes
+    """A task of its assignment."""
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.bytes = ...,
+        life: _builtins.int = ...,
+        task_id: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["life", b"life", "node_id", b"node_id", "task_id", b"task_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CopyImageRequest: _TypeAlias = CopyImageRequest  # noqa: Y015
+
+@_typing.final
+class CopyImageResponse(_message.Message):
+    """A piece of the image; the stream's end with OK means that it is complete."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ARCHIVE_FIELD_NUMBER: _builtins.int
+    archive: _builtins.bytes
+    """A piece of an archive of `docker save` that has no tags, at most 64 KiB."""
+    def __init__(
+        self,
+        *,
+        archive: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CopyImageResponse: _TypeAlias = CopyImageResponse  # noqa: Y015
+
+@_typing.final
 class OpenRelay(_message.Message):
     """Asks the node to open a relay within 5 s."""
 
@@ -1514,6 +1566,8 @@ class OpenRelay(_message.Message):
     STORAGE_FIELD_NUMBER: _builtins.int
     REMOVE_STORAGE_FIELD_NUMBER: _builtins.int
     USAGE_FIELD_NUMBER: _builtins.int
+    INSPECT_IMAGES_FIELD_NUMBER: _builtins.int
+    SAVE_IMAGE_FIELD_NUMBER: _builtins.int
     relay_id: _builtins.bytes
     """Random, 16 bytes; names the relay and is the proof that it was asked for. Used once."""
     @_builtins.property
@@ -1566,6 +1620,14 @@ class OpenRelay(_message.Message):
     def usage(self) -> Global___UsageQuery:
         """Say what the machine and its slots have used in the last hour."""
 
+    @_builtins.property
+    def inspect_images(self) -> _stream_pb2.ImageQuery:
+        """Look images up."""
+
+    @_builtins.property
+    def save_image(self) -> _stream_pb2.ImageLookup:
+        """Send a local image as an archive without tags; NOT_FOUND: the engine lacks it."""
+
     def __init__(
         self,
         *,
@@ -1582,12 +1644,14 @@ class OpenRelay(_message.Message):
         storage: Global___StorageQuery | None = ...,
         remove_storage: Global___StorageRemoval | None = ...,
         usage: Global___UsageQuery | None = ...,
+        inspect_images: _stream_pb2.ImageQuery | None = ...,
+        save_image: _stream_pb2.ImageLookup | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "load_image", b"load_image", "logs", b"logs", "members", b"members", "purpose", b"purpose", "remove_storage", b"remove_storage", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "purpose", b"purpose", "remove_storage", b"remove_storage", "save_image", b"save_image", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "load_image", b"load_image", "logs", b"logs", "members", b"members", "purpose", b"purpose", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "purpose", b"purpose", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "save_image", b"save_image", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage"]  # noqa: Y015
+    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image"]  # noqa: Y015
     _WhichOneofArgType_purpose: _TypeAlias = _typing.Literal["purpose", b"purpose"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_purpose) -> _WhichOneofReturnType_purpose | None: ...
 
@@ -1611,6 +1675,7 @@ class RelayRequest(_message.Message):
     STORAGE_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
     USAGE_FIELD_NUMBER: _builtins.int
+    IMAGE_FIELD_NUMBER: _builtins.int
     archive: _builtins.bytes
     """A piece of a tar archive or of a connection, at most 64 KiB."""
     @_builtins.property
@@ -1657,6 +1722,10 @@ class RelayRequest(_message.Message):
     def usage(self) -> Global___UsageHistory:
         """What was used."""
 
+    @_builtins.property
+    def image(self) -> _stream_pb2.ImageInfo:
+        """What was found about one image."""
+
     def __init__(
         self,
         *,
@@ -1672,12 +1741,13 @@ class RelayRequest(_message.Message):
         storage: Global___StorageAnswer | None = ...,
         removed: Global___StorageRemoved | None = ...,
         usage: Global___UsageHistory | None = ...,
+        image: _stream_pb2.ImageInfo | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "log_lines", "log_notice", "exec_output", "archive", "members", "dns", "end", "pull", "storage", "removed", "usage"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "log_lines", "log_notice", "exec_output", "archive", "members", "dns", "end", "pull", "storage", "removed", "usage", "image"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 

@@ -50,6 +50,11 @@ class NodeServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_node__pb2.GetContentRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_node__pb2.GetContentResponse.FromString,
                 _registered_method=True)
+        self.CopyImage = channel.unary_stream(
+                '/dray.api.v1.NodeService/CopyImage',
+                request_serializer=dray_dot_api_dot_v1_dot_node__pb2.CopyImageRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_node__pb2.CopyImageResponse.FromString,
+                _registered_method=True)
 
 
 class NodeServiceServicer(object):
@@ -80,6 +85,14 @@ class NodeServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CopyImage(self, request, context):
+        """Returns the image of one of the node's tasks from another node, when its registry does not
+        give it. NOT_FOUND: no node has it that the task's project may copy it from.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_NodeServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -97,6 +110,11 @@ def add_NodeServiceServicer_to_server(servicer, server):
                     servicer.GetContent,
                     request_deserializer=dray_dot_api_dot_v1_dot_node__pb2.GetContentRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_node__pb2.GetContentResponse.SerializeToString,
+            ),
+            'CopyImage': grpc.unary_stream_rpc_method_handler(
+                    servicer.CopyImage,
+                    request_deserializer=dray_dot_api_dot_v1_dot_node__pb2.CopyImageRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_node__pb2.CopyImageResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -181,6 +199,33 @@ class NodeService(object):
             '/dray.api.v1.NodeService/GetContent',
             dray_dot_api_dot_v1_dot_node__pb2.GetContentRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_node__pb2.GetContentResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CopyImage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.NodeService/CopyImage',
+            dray_dot_api_dot_v1_dot_node__pb2.CopyImageRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_node__pb2.CopyImageResponse.FromString,
             options,
             channel_credentials,
             insecure,

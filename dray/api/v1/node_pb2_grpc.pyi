@@ -62,6 +62,10 @@ class NodeServiceStub:
     """Returns the content of a config or secret, or the credentials of a registry, that the node's
     assignment refers to. Refused (PERMISSION_DENIED) when no task of the node uses it.
     """
+    CopyImage: _grpc.UnaryStreamMultiCallable[_node_pb2.CopyImageRequest, _node_pb2.CopyImageResponse]
+    """Returns the image of one of the node's tasks from another node, when its registry does not
+    give it. NOT_FOUND: no node has it that the task's project may copy it from.
+    """
 
 @_typing.type_check_only
 class NodeServiceAsyncStub(NodeServiceStub):
@@ -78,6 +82,10 @@ class NodeServiceAsyncStub(NodeServiceStub):
     GetContent: _aio.UnaryUnaryMultiCallable[_node_pb2.GetContentRequest, _node_pb2.GetContentResponse]  # type: ignore[assignment]
     """Returns the content of a config or secret, or the credentials of a registry, that the node's
     assignment refers to. Refused (PERMISSION_DENIED) when no task of the node uses it.
+    """
+    CopyImage: _aio.UnaryStreamMultiCallable[_node_pb2.CopyImageRequest, _node_pb2.CopyImageResponse]  # type: ignore[assignment]
+    """Returns the image of one of the node's tasks from another node, when its registry does not
+    give it. NOT_FOUND: no node has it that the task's project may copy it from.
     """
 
 class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -110,6 +118,16 @@ class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_node_pb2.GetContentResponse, _abc.Awaitable[_node_pb2.GetContentResponse]]:
         """Returns the content of a config or secret, or the credentials of a registry, that the node's
         assignment refers to. Refused (PERMISSION_DENIED) when no task of the node uses it.
+        """
+
+    @_abc_1.abstractmethod
+    def CopyImage(
+        self,
+        request: _node_pb2.CopyImageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_node_pb2.CopyImageResponse], _abc.AsyncIterator[_node_pb2.CopyImageResponse]]:
+        """Returns the image of one of the node's tasks from another node, when its registry does not
+        give it. NOT_FOUND: no node has it that the task's project may copy it from.
         """
 
 def add_NodeServiceServicer_to_server(servicer: NodeServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -2129,6 +2129,36 @@ class ImageOptions(_message.Message):
 Global___ImageOptions: _TypeAlias = ImageOptions  # noqa: Y015
 
 @_typing.final
+class ImagePin(_message.Message):
+    """The one image that all tasks of a revision run."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DIGEST_FIELD_NUMBER: _builtins.int
+    RESOLVED_UNIX_S_FIELD_NUMBER: _builtins.int
+    IS_ADOPTED_FIELD_NUMBER: _builtins.int
+    digest: _builtins.str
+    """Digest of its manifest or index in the registry, "sha256:…"."""
+    resolved_unix_s: _builtins.float
+    """When the tag was first seen to have this digest."""
+    is_adopted: _builtins.bool
+    """Tasks that were started without a pin run this image, and are not replaced for it."""
+    def __init__(
+        self,
+        *,
+        digest: _builtins.str = ...,
+        resolved_unix_s: _builtins.float = ...,
+        is_adopted: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "is_adopted", b"is_adopted", "resolved_unix_s", b"resolved_unix_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImagePin: _TypeAlias = ImagePin  # noqa: Y015
+
+@_typing.final
 class Security(_message.Message):
     """What the container may do beyond, or short of, Docker's defaults."""
 
@@ -2893,6 +2923,7 @@ class ServiceSpec(_message.Message):
     DEPENDS_ON_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     DRAY_FIELD_NUMBER: _builtins.int
+    IMAGE_PIN_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Name within the project."""
     endpoint_mode: Global___EndpointMode.ValueType
@@ -2933,6 +2964,12 @@ class ServiceSpec(_message.Message):
     def dray(self) -> Global___ServiceExtensions:
         """What `x-dray` says."""
 
+    @_builtins.property
+    def image_pin(self) -> Global___ImagePin:
+        """What the tag of its image was resolved to. Absent: every node resolves it by itself; in an
+        apply that keeps the image, the stored pin stays.
+        """
+
     def __init__(
         self,
         *,
@@ -2947,10 +2984,11 @@ class ServiceSpec(_message.Message):
         depends_on: _abc.Iterable[Global___Dependency] | None = ...,
         labels: _abc.Iterable[_types_pb2.StringPair] | None = ...,
         dray: Global___ServiceExtensions | None = ...,
+        image_pin: Global___ImagePin | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["dray", b"dray", "mode", b"mode", "placement", b"placement", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["dray", b"dray", "image_pin", b"image_pin", "mode", b"mode", "placement", b"placement", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["depends_on", b"depends_on", "dray", b"dray", "endpoint_mode", b"endpoint_mode", "labels", b"labels", "mode", b"mode", "name", b"name", "placement", b"placement", "ports", b"ports", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["depends_on", b"depends_on", "dray", b"dray", "endpoint_mode", b"endpoint_mode", "image_pin", b"image_pin", "labels", b"labels", "mode", b"mode", "name", b"name", "placement", b"placement", "ports", b"ports", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

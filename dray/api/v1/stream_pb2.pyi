@@ -595,6 +595,104 @@ class ImageIdentity(_message.Message):
 Global___ImageIdentity: _TypeAlias = ImageIdentity  # noqa: Y015
 
 @_typing.final
+class ImageLookup(_message.Message):
+    """An image to look up, without pulling it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REFERENCE_FIELD_NUMBER: _builtins.int
+    IMAGE_ID_FIELD_NUMBER: _builtins.int
+    PLATFORM_FIELD_NUMBER: _builtins.int
+    AUTH_FIELD_NUMBER: _builtins.int
+    reference: _builtins.str
+    """Its reference."""
+    image_id: _builtins.str
+    """Id of a local image of that repository, which is meant instead; empty: none."""
+    platform: _builtins.str
+    """"linux/arm64": a local image of another platform counts as missing. Empty: any."""
+    auth: _builtins.bytes
+    """As `ImageFetch.auth`."""
+    def __init__(
+        self,
+        *,
+        reference: _builtins.str = ...,
+        image_id: _builtins.str = ...,
+        platform: _builtins.str = ...,
+        auth: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "image_id", b"image_id", "platform", b"platform", "reference", b"reference"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImageLookup: _TypeAlias = ImageLookup  # noqa: Y015
+
+@_typing.final
+class ImageQuery(_message.Message):
+    """Asks a node about images."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IMAGES_FIELD_NUMBER: _builtins.int
+    IN_REGISTRY_FIELD_NUMBER: _builtins.int
+    in_registry: _builtins.bool
+    """The node asks their registries instead of its engine."""
+    @_builtins.property
+    def images(self) -> _containers.RepeatedCompositeFieldContainer[Global___ImageLookup]:
+        """The images, at most 100."""
+
+    def __init__(
+        self,
+        *,
+        images: _abc.Iterable[Global___ImageLookup] | None = ...,
+        in_registry: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["images", b"images", "in_registry", b"in_registry"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImageQuery: _TypeAlias = ImageQuery  # noqa: Y015
+
+@_typing.final
+class ImageInfo(_message.Message):
+    """What a node found about one image."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    INDEX_FIELD_NUMBER: _builtins.int
+    IMAGE_ID_FIELD_NUMBER: _builtins.int
+    DIGESTS_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    index: _builtins.int
+    """Position of the image in the query."""
+    image_id: _builtins.str
+    """The engine's id of it; empty: the node lacks it, or the registry was asked."""
+    problem: _builtins.str
+    """Why the registry gave no digest; empty: it gave one, or was not asked."""
+    @_builtins.property
+    def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Its digests in its repository; none: it was built or loaded, or there is a problem."""
+
+    def __init__(
+        self,
+        *,
+        index: _builtins.int = ...,
+        image_id: _builtins.str = ...,
+        digests: _abc.Iterable[_builtins.str] | None = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digests", b"digests", "image_id", b"image_id", "index", b"index", "problem", b"problem"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImageInfo: _TypeAlias = ImageInfo  # noqa: Y015
+
+@_typing.final
 class ImageFetch(_message.Message):
     """An image that a node is to fetch from its registry, unless it has it."""
 

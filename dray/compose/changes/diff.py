@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from dray.compose.changes.effects import Consequence, row_of
+from dray.images import short_digests
 from dray.model import (
     EnvVar,
     FileMount,
@@ -191,6 +192,10 @@ def diff_projects(before: ProjectSpec | None, after: ProjectSpec) -> ProjectDiff
 def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> ServiceDiff | None:
     prefix = f"services.{new.name}"
     replacing, updating = list(used), list[Change]()
+    if (change := _pin_change(old, new)) is not None:
+        (updating if new.has_pin_of(old) else replacing).append(change)
+    if old.image_pin != new.image_pin:
+        old = dataclasses.replace(old, image_pin=new.image_pin)
     for field, change in _changes(old, new, ""):
         shown = dataclasses.replace(change, path=f"{prefix}.{change.path}".rstrip("."))
         (replacing if _replaces(f"services.{field}") else updating).append(shown)
@@ -199,6 +204,14 @@ def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> Ser
     if updating:
         return ServiceDiff(new.name, Effect.UPDATED, _unique(updating))
     return None
+
+
+def _pin_change(old: ServiceSpec, new: ServiceSpec) -> Change | None:
+    """Return the change of the pinned digest; None: there is none, or a new tag explains it."""
+    before, after = (spec.image_pin.digest if spec.image_pin else "" for spec in (old, new))
+    if before == after or old.task.container.image.reference != new.task.container.image.reference:
+        return None
+    return Change(f"services.{new.name}.image.digest", short_digests(before), short_digests(after))
 
 
 def _replaces(field: str) -> bool:

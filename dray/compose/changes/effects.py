@@ -62,6 +62,7 @@ ROWS: Final[dict[str, Row]] = {
         Consequence.IN_PLACE,
         "also by `restart`: applies at once; what has ended starts again if the new rule says so",
     ),
+    "services.image_pin": _REPLACED,
     "services.mode.kind": _REPLACED,
     "services.mode.replicas": Row(
         Consequence.IN_PLACE, "tasks are added, or the last ones stopped"

@@ -85,6 +85,7 @@ CALLS: Final[Mapping[str, Right]] = {
             "CopyFromTask",
             "LoadImage",
             "FetchImage",
+            "InspectImages",
             "MoveVolume",
         ),
         Right.DEPLOY,
@@ -134,7 +135,7 @@ ROLES: Final[Mapping[Role, frozenset[Right]]] = {
 
 # The calls of a deployer that may concern no project: an image is the same for all. A pull with a
 # project uses its credentials.
-_OF_NO_PROJECT: Final = frozenset({"LoadImage", "FetchImage"})
+_OF_NO_PROJECT: Final = frozenset({"LoadImage", "FetchImage", "InspectImages"})
 # What a task may do that has mounted Docker's socket, beside looking. Nothing here lets anybody in
 # or gives out a certificate: its machine could keep what outlasts the task.
 _OF_TASKS: Final = frozenset(

@@ -29,6 +29,7 @@ from dray.views import (
     DnsAnswer,
     ExecInput,
     ExecOutput,
+    ImageInfo,
     LogLines,
     LogNotice,
     MembersAnswer,
@@ -149,6 +150,7 @@ RelayOutput: TypeAlias = (
     | ExecOutput
     | MembersAnswer
     | DnsAnswer
+    | ImageInfo
     | PullProgress
     | StorageAnswer
     | StorageRemoved

@@ -26,7 +26,7 @@ from dray.errors import (
     PeerMisbehaved,
     Unavailable,
 )
-from dray.images import registry_of
+from dray.images import LOOKUPS_MAX, is_reference, registry_of
 from dray.names import NodeId
 from dray.node_messages import OpenRelay, PullProgress
 from dray.scheduler.api.calls import Calls, abort, forward, leader_error
@@ -50,6 +50,9 @@ from dray.views import (
     FetchImageResponse,
     ImageFetch,
     ImageIdentity,
+    ImageInfo,
+    ImageQuery,
+    InspectImagesResponse,
     ListStorageResponse,
     PortTarget,
     RemoveStorageResponse,
@@ -98,6 +101,11 @@ class Streams:
     async def fetch_image(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Have a node pull an image, and stream its progress."""
         async for reply in self._replies("FetchImage", request, context, self._fetch_replies):
+            yield reply
+
+    async def inspect_images(self, request: Any, context: Any) -> AsyncIterator[Any]:
+        """Have a node look images up, and stream what it finds."""
+        async for reply in self._replies("InspectImages", request, context, self._image_replies):
             yield reply
 
     async def list_storage(self, request: Any, context: Any) -> AsyncIterator[Any]:
@@ -162,6 +170,28 @@ class Streams:
                 reply = FetchImageResponse(header, said.done_bytes, said.total_bytes)
                 yield to_proto(reply, cluster_pb2.FetchImageResponse)
                 header = None
+
+    async def _image_replies(self, request: Any) -> AsyncIterator[Any]:
+        query = from_proto(request.query, ImageQuery, name="query")
+        references = [image.reference for image in query.images]
+        if len(references) > LOOKUPS_MAX or not all(map(is_reference, references)):
+            raise InvalidRequest(
+                f"a query has at most {LOOKUPS_MAX} images, each with a valid reference",
+                context={"field": "query.images"},
+            )
+        if query.in_registry:
+            logins = {
+                registry: await self._contents.credentials(request.project, registry)
+                for registry in set(map(registry_of, references))
+            }
+            images = tuple(
+                dataclasses.replace(image, auth=image.auth or logins[registry_of(image.reference)])
+                for image in query.images
+            )
+            query = dataclasses.replace(query, images=images)
+        asked = OpenRelay(inspect_images=query)
+        async for header, image in self._answers(request.node, asked, ImageInfo):
+            yield to_proto(InspectImagesResponse(header, image), cluster_pb2.InspectImagesResponse)
 
     async def _storage_replies(self, request: Any) -> AsyncIterator[Any]:
         asked = OpenRelay(storage=from_proto(request.query, StorageQuery, name="query"))

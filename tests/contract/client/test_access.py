@@ -277,5 +277,5 @@ async def check_calls(authority, role):
         expected = {method for method, right in CALLS.items() if right not in ROLES[role]}
         if role is Role.DEPLOYER:
             expected |= {each for each, right in CALLS.items() if right is Right.DEPLOY}
-            expected -= {"LoadImage", "FetchImage"}
+            expected -= {"LoadImage", "FetchImage", "InspectImages"}
         assert found == expected

@@ -1,0 +1,83 @@
+"""Decides from which nodes the image of a task may be copied. Pure.
+
+A copy must not give a project an image that it could not pull. So a project gets only what its own
+tasks have, or the digest that it is pinned to, which the registry confirmed to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import Final
+
+from dray.errors import PermissionDenied
+from dray.model import AttemptReport, Platform, ServiceSpec, TaskAssignment
+from dray.names import NodeId, TaskId
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import ImageLookup
+
+__all__ = ["image_sources"]
+
+OWN_SOURCES_MAX: Final = 8  # nodes whose tasks have the image
+OTHER_SOURCES_MAX: Final = 64  # nodes that may have it
+
+
+def image_sources(
+    snapshot: Snapshot,
+    attempts: Mapping[TaskId, AttemptReport],
+    connected: Mapping[NodeId, Platform],
+    node_id: NodeId,
+    task_id: TaskId,
+) -> list[tuple[NodeId, ImageLookup]]:
+    """Return the nodes to ask for the image of a task, the most promising first.
+
+    Args:
+        snapshot: The store.
+        attempts: What nodes report of their tasks.
+        connected: The nodes that can be asked, with their platforms.
+        node_id: The node that needs the image.
+        task_id: Its task.
+
+    Raises:
+        PermissionDenied: The node has no such task.
+    """
+    assignment = snapshot.assignments.get(node_id)
+    tasks = assignment.tasks if assignment is not None else ()
+    task = next((task for task in tasks if task.task_id == task_id), None)
+    spec = None if task is None else _spec_of(snapshot, task)
+    if task is None or spec is None or node_id not in connected:
+        raise PermissionDenied(f"node {node_id} has no task {task_id}")
+    image, own = spec.pinned_image, connected[node_id]
+    platform = image.platform or f"{own.os}/{own.architecture}"
+    peers = [
+        peer
+        for peer, runs_on in connected.items()
+        if peer != node_id and (image.platform or runs_on.architecture == own.architecture)
+    ]
+
+    def holders() -> Iterator[tuple[NodeId, ImageLookup]]:
+        for peer in peers:
+            for other in snapshot.assignments[peer].tasks if peer in snapshot.assignments else ():
+                report = attempts.get(other.task_id)
+                if other.slot.project != task.slot.project or not (report and report.image_digest):
+                    continue
+                other_spec = _spec_of(snapshot, other)
+                if other_spec is not None and other_spec.pinned_image.reference == image.reference:
+                    yield peer, ImageLookup(image.reference, report.image_digest, platform)
+                    break
+
+    sources = list(islice(holders(), OWN_SOURCES_MAX))
+    if spec.image_pin is not None:
+        by_digest = ImageLookup(image.reference, platform=platform)
+        sources += [(peer, by_digest) for peer in peers[:OTHER_SOURCES_MAX]]
+    return sources
+
+
+def _spec_of(snapshot: Snapshot, task: TaskAssignment) -> ServiceSpec | None:
+    """Return a task's service as its node has it: the newest revision, if that keeps the task."""
+    key = task.slot.service_key
+    record = snapshot.service_revision(key, task.service_revision)
+    if record is None:
+        return None
+    newest = snapshot.services.get(key, record)
+    return newest.spec if newest.spec.keeps_tasks_of(record.spec) else record.spec

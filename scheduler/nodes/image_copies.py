@@ -1,0 +1,70 @@
+"""Carries an image from a node that has it to a node whose registry does not give it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator, Iterable
+from typing import Final
+
+from dray.errors import DrayError, ErrorCode, NotFound, PeerMisbehaved, Unavailable
+from dray.names import NodeId
+from dray.node_messages import OpenRelay
+from dray.scheduler.api.core.interfaces import RelayBroker
+from dray.views import ImageLookup
+
+__all__ = ["ImageCopies"]
+
+COPIES_MAX: Final = 4  # at a time: every byte passes through the leader
+SILENCE_TIMEOUT_S: Final = 300.0  # an engine packs a whole image before it sends the first byte
+
+_LACKS_IT: Final = (ErrorCode.NOT_FOUND, ErrorCode.UNIMPLEMENTED)
+
+
+class ImageCopies:
+    """The copies of images that this scheduler relays."""
+
+    def __init__(self, relays: RelayBroker) -> None:
+        """Start without copies."""
+        self._relays = relays
+        self._slots = asyncio.Semaphore(COPIES_MAX)
+
+    async def archive(
+        self, sources: Iterable[tuple[NodeId, ImageLookup]]
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield the archive from the first node that has the image.
+
+        Raises:
+            NotFound: No node has it.
+            Unavailable: A node that may have it failed, or the copy broke off.
+        """
+        failure = ""
+        for node_id, lookup in sources:
+            has_begun = False
+            try:
+                async with self._slots, contextlib.aclosing(self._read(node_id, lookup)) as pieces:
+                    async for piece in pieces:
+                        has_begun = True
+                        yield piece
+            except DrayError as error:
+                if has_begun:
+                    raise Unavailable(f"the copy broke off: {error.message}") from error
+                failure = failure if error.code in _LACKS_IT else error.message
+            if has_begun:
+                return
+        raise Unavailable(failure) if failure else NotFound("no other node has the image")
+
+    async def _read(self, node_id: NodeId, lookup: ImageLookup) -> AsyncGenerator[bytes, None]:
+        async with self._relays.open(node_id, OpenRelay(save_image=lookup)) as relay:
+            output = relay.output()
+            while True:
+                try:
+                    async with asyncio.timeout(SILENCE_TIMEOUT_S):
+                        piece = await anext(output, None)
+                except TimeoutError:
+                    raise Unavailable(f"a node sent nothing for {SILENCE_TIMEOUT_S:g} s") from None
+                if piece is None:
+                    return
+                if not isinstance(piece, bytes):
+                    raise PeerMisbehaved("the node sent no archive")
+                yield piece
