@@ -404,14 +404,19 @@ class Client(StreamCalls, LargeCalls):
         node: str = "",
         with_ended: bool = False,
         with_usage: bool = False,
+        with_history: bool = False,
     ) -> views.ListTasksResponse:
-        """Return tasks by slot, with slots that have none yet; empty filters mean all."""
+        """Return tasks by slot, with slots that have none yet; empty filters mean all.
+
+        `with_history` adds replaced tasks and earlier containers, marked `is_replaced`.
+        """
         request = cluster_pb2.ListTasksRequest(
             project=project,
             services=services,
             node=node,
             with_ended=with_ended,
             with_usage=with_usage,
+            with_history=with_history,
         )
         return await self._list(request, views.ListTasksResponse, "tasks")
 

@@ -153,6 +153,10 @@ class AttemptReport:
         restarts: Attempts that ended by themselves within the restart window.
         next_attempt_unix_s: When the back-off ends; 0 when no restart is due.
         image_digest: Digest that the image reference was resolved to; empty before PULLING is done.
+        restarts_total: How often a container of the task ended by itself and was restarted. 0 from
+            older nodes.
+        short_runs_s: How long its last containers ran that ended early one after another, oldest
+            first (`dray.crash_loops`). Empty: the last one ran well, or the node is older.
     """
 
     task_id: TaskId
@@ -169,6 +173,8 @@ class AttemptReport:
     restarts: int = 0
     next_attempt_unix_s: float = 0.0
     image_digest: str = ""
+    restarts_total: int = 0
+    short_runs_s: tuple[float, ...] = ()
 
     @property
     def is_asleep(self) -> bool:

@@ -30,7 +30,16 @@ class SlotState(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class SlotStateCount:
-    """How many slots are in a state."""
+    """How many slots are in a state.
+
+    Attributes:
+        state: The state.
+        count: How many.
+        crash_looping: How many of them are in a crash loop.
+        restarts: Restarts of their tasks, in all.
+    """
 
     state: SlotState
     count: int = 0
+    crash_looping: int = 0
+    restarts: int = 0

@@ -36,6 +36,9 @@ class Task:
             update; None: there is none.
         is_unheard: Nothing comes back from its node at the moment, which is not judged yet: prefer
             other tasks.
+        is_crash_looping: Its container keeps exiting and is restarted. `state` tells how the
+            current container is.
+        is_replaced: It is history: a task that was replaced, or an earlier container of a task.
     """
 
     slot: SlotKey
@@ -54,6 +57,8 @@ class Task:
     ports: tuple[PublishedPort, ...] = ()
     traffic_percent: int | None = None
     is_unheard: bool = False
+    is_crash_looping: bool = False
+    is_replaced: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -634,19 +634,27 @@ class SlotStateCount(_message.Message):
 
     STATE_FIELD_NUMBER: _builtins.int
     COUNT_FIELD_NUMBER: _builtins.int
+    CRASH_LOOPING_FIELD_NUMBER: _builtins.int
+    RESTARTS_FIELD_NUMBER: _builtins.int
     state: Global___SlotState.ValueType
     """The state."""
     count: _builtins.int
     """How many."""
+    crash_looping: _builtins.int
+    """How many of them are in a crash loop."""
+    restarts: _builtins.int
+    """Restarts of their tasks, in all."""
     def __init__(
         self,
         *,
         state: Global___SlotState.ValueType = ...,
         count: _builtins.int = ...,
+        crash_looping: _builtins.int = ...,
+        restarts: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "crash_looping", b"crash_looping", "restarts", b"restarts", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3081,6 +3089,8 @@ class Task(_message.Message):
     PORTS_FIELD_NUMBER: _builtins.int
     TRAFFIC_PERCENT_FIELD_NUMBER: _builtins.int
     IS_UNHEARD_FIELD_NUMBER: _builtins.int
+    IS_CRASH_LOOPING_FIELD_NUMBER: _builtins.int
+    IS_REPLACED_FIELD_NUMBER: _builtins.int
     state: Global___SlotState.ValueType
     """How the slot is."""
     task_id: _builtins.bytes
@@ -3107,6 +3117,10 @@ class Task(_message.Message):
     """
     is_unheard: _builtins.bool
     """Nothing comes back from its node at the moment, which is not judged yet: prefer other tasks."""
+    is_crash_looping: _builtins.bool
+    """Its container keeps exiting and is restarted. `state` tells how the current container is."""
+    is_replaced: _builtins.bool
+    """It is history (`with_history`): a task that was replaced, or an earlier container of a task."""
     @_builtins.property
     def slot(self) -> _state_pb2.SlotKey:
         """The slot."""
@@ -3146,10 +3160,12 @@ class Task(_message.Message):
         ports: _abc.Iterable[_spec_pb2.PublishedPort] | None = ...,
         traffic_percent: _builtins.int | None = ...,
         is_unheard: _builtins.bool = ...,
+        is_crash_looping: _builtins.bool = ...,
+        is_replaced: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_traffic_percent", b"_traffic_percent", "epoch", b"epoch", "observed", b"observed", "slot", b"slot", "traffic_percent", b"traffic_percent", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_traffic_percent", b"_traffic_percent", "epoch", b"epoch", "image", b"image", "is_stopping", b"is_stopping", "is_unheard", b"is_unheard", "node_id", b"node_id", "node_name", b"node_name", "observed", b"observed", "ports", b"ports", "reason", b"reason", "runs_revision", b"runs_revision", "service_revision", b"service_revision", "slot", b"slot", "state", b"state", "task_id", b"task_id", "traffic_percent", b"traffic_percent", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_traffic_percent", b"_traffic_percent", "epoch", b"epoch", "image", b"image", "is_crash_looping", b"is_crash_looping", "is_replaced", b"is_replaced", "is_stopping", b"is_stopping", "is_unheard", b"is_unheard", "node_id", b"node_id", "node_name", b"node_name", "observed", b"observed", "ports", b"ports", "reason", b"reason", "runs_revision", b"runs_revision", "service_revision", b"service_revision", "slot", b"slot", "state", b"state", "task_id", b"task_id", "traffic_percent", b"traffic_percent", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__traffic_percent: _TypeAlias = _typing.Literal["traffic_percent"]  # noqa: Y015
     _WhichOneofArgType__traffic_percent: _TypeAlias = _typing.Literal["_traffic_percent", b"_traffic_percent"]  # noqa: Y015
@@ -3170,6 +3186,7 @@ class ListTasksRequest(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     WITH_ENDED_FIELD_NUMBER: _builtins.int
     WITH_USAGE_FIELD_NUMBER: _builtins.int
+    WITH_HISTORY_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Of this project; empty: of all."""
     node: _builtins.str
@@ -3178,6 +3195,8 @@ class ListTasksRequest(_message.Message):
     """With those that have ended and are still known."""
     with_usage: _builtins.bool
     """With what they use."""
+    with_history: _builtins.bool
+    """With replaced tasks and earlier containers, as far as the leader has seen them in its term."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -3200,10 +3219,11 @@ class ListTasksRequest(_message.Message):
         node: _builtins.str = ...,
         with_ended: _builtins.bool = ...,
         with_usage: _builtins.bool = ...,
+        with_history: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "page", b"page"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "node", b"node", "page", b"page", "project", b"project", "services", b"services", "with_ended", b"with_ended", "with_usage", b"with_usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "node", b"node", "page", b"page", "project", b"project", "services", b"services", "with_ended", b"with_ended", "with_history", b"with_history", "with_usage", b"with_usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -535,6 +535,8 @@ class AttemptReport(_message.Message):
     RESTARTS_FIELD_NUMBER: _builtins.int
     NEXT_ATTEMPT_UNIX_S_FIELD_NUMBER: _builtins.int
     IMAGE_DIGEST_FIELD_NUMBER: _builtins.int
+    RESTARTS_TOTAL_FIELD_NUMBER: _builtins.int
+    SHORT_RUNS_S_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task. Refused when absent."""
     attempt: _builtins.int
@@ -565,6 +567,14 @@ class AttemptReport(_message.Message):
     """When the back-off ends; 0 when no restart is due."""
     image_digest: _builtins.str
     """Digest that the image reference was resolved to; empty before PULLING is done."""
+    restarts_total: _builtins.int
+    """How often a container of the task ended by itself and was restarted. 0 from older nodes."""
+    @_builtins.property
+    def short_runs_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
+        """How many seconds its last containers ran that ended early one after another, oldest first; at
+        most 3. Empty: the last one ran well, or the node is older.
+        """
+
     def __init__(
         self,
         *,
@@ -582,10 +592,12 @@ class AttemptReport(_message.Message):
         restarts: _builtins.int = ...,
         next_attempt_unix_s: _builtins.float = ...,
         image_digest: _builtins.str = ...,
+        restarts_total: _builtins.int = ...,
+        short_runs_s: _abc.Iterable[_builtins.float] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "address", b"address", "address6", b"address6", "attempt", b"attempt", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_digest", b"image_digest", "next_attempt_unix_s", b"next_attempt_unix_s", "reason", b"reason", "restarts", b"restarts", "since_unix_s", b"since_unix_s", "started_unix_s", b"started_unix_s", "state", b"state", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "address", b"address", "address6", b"address6", "attempt", b"attempt", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_digest", b"image_digest", "next_attempt_unix_s", b"next_attempt_unix_s", "reason", b"reason", "restarts", b"restarts", "restarts_total", b"restarts_total", "short_runs_s", b"short_runs_s", "since_unix_s", b"since_unix_s", "started_unix_s", b"started_unix_s", "state", b"state", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
