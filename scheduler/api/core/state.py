@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.model import (
+    GLOBAL_KINDS,
     JOB_KINDS,
     TERMINAL_ATTEMPT_STATES,
     UNPUBLISHED,
@@ -279,7 +280,15 @@ class State:
         return self.memory.observed.nodes.get(node_id) if self.memory else None
 
     def _is_over(self, held: AssignedTask) -> bool:
-        """Return whether a task was told to stop and has ended, but is still assigned."""
+        """Return whether a task is still assigned, but no longer counts for its service.
+
+        It was told to stop and has ended, or it belongs to a global service on a node that is down.
+        """
+        observation = self._observation(held.node_id)
+        if observation is not None and observation.condition is NodeCondition.DOWN:
+            record = self.snapshot.services.get(held.task.slot.service_key)
+            if record is not None and record.spec.mode.kind in GLOBAL_KINDS:
+                return True
         report = self._report(held)
         return held.task.stop and report is not None and report.state in TERMINAL_ATTEMPT_STATES
 

@@ -12,17 +12,21 @@ Where the table leaves room for interpretation:
   machines that are deaf themselves must not empty all others.
 - A node without a stream in this term may have died before the term began, so the rows for a lost
   stream apply to it as well. The last row is only for nodes that no witness has ever heard from.
+- Many nodes that fall silent together are taken for a network fault first: the verdict waits.
 - Without enough evidence the answer is UNKNOWN, and nothing follows from it.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable
+import math
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
 from dray.model import NodeCondition, ReachKind, WitnessEvidence
+from dray.names import NodeId
 
 __all__ = [
     "ABSENT_AFTER_S",
@@ -30,6 +34,7 @@ __all__ = [
     "HOLD_S",
     "ISOLATED_AFTER_S",
     "LOSSY_HOLD_S",
+    "MASS_LOSS_HOLD_S",
     "REBOOT_S",
     "SILENT_NEEDED",
     "STALLED_S",
@@ -38,6 +43,7 @@ __all__ = [
     "Finding",
     "Stream",
     "StreamKind",
+    "find_mass_loss",
     "node_condition",
 ]
 
@@ -52,6 +58,9 @@ ISOLATED_AFTER_S: Final = 10.0
 STALLED_S: Final = 20.0  # then it is down
 AGENT_DOWN_S: Final = 30.0  # then it is down; an upgrade of the daemon takes less
 HOLD_S: Final = 15.0  # with few reporters: it may be the leader that is cut off
+MASS_LOSS_HOLD_S: Final = 30.0  # nodes that fell silent together are not judged for so long
+MASS_LOSS_WITHIN_S: Final = 10.0  # "together"
+MASS_LOSS_NODES: Final = 10  # "many": so many, or a third of the cluster and at least two
 ABSENT_AFTER_S: Final = 60.0
 REBOOT_S: Final = 120.0  # for a machine that announced its restart; then its tasks are replaced
 
@@ -114,6 +123,7 @@ class Evidence:
         half_since_s: Since when at least half of the registered nodes have been connected; None:
             they are not.
         is_lossy: A reporter has lately heard a node again that it had found silent.
+        is_one_of_many: It has recently fallen silent together with many other nodes.
     """
 
     reporters: int
@@ -122,6 +132,31 @@ class Evidence:
     few_since_s: float | None = None
     half_since_s: float | None = None
     is_lossy: bool = False
+    is_one_of_many: bool = False
+
+
+def find_mass_loss(
+    silent_since_s: Mapping[NodeId, float], registered: int, now_s: float
+) -> frozenset[NodeId]:
+    """Return the nodes that fell silent together with many others, less than a hold ago.
+
+    Args:
+        silent_since_s: When each silent node was last ready, on the leader's monotonic clock.
+        registered: Number of nodes in the cluster.
+        now_s: The leader's monotonic clock.
+    """
+    many = max(2, min(MASS_LOSS_NODES, math.ceil(registered / 3)))
+    times = sorted(silent_since_s.values())
+
+    def count_near(at_s: float) -> int:
+        first = bisect_left(times, at_s - MASS_LOSS_WITHIN_S)
+        return bisect_right(times, at_s + MASS_LOSS_WITHIN_S) - first
+
+    return frozenset(
+        node_id
+        for node_id, at_s in silent_since_s.items()
+        if now_s - at_s < MASS_LOSS_HOLD_S and count_near(at_s) >= many
+    )
 
 
 def node_condition(stream: Stream, evidence: Evidence, now_s: float) -> NodeCondition:
@@ -153,6 +188,8 @@ def node_condition(stream: Stream, evidence: Evidence, now_s: float) -> NodeCond
     if ReachKind.REFUSED in reaches:
         is_over = _is_over(stream, evidence, ReachKind.REFUSED, AGENT_DOWN_S, now_s)
         return NodeCondition.DOWN if is_over else NodeCondition.AGENT_DOWN
+    if evidence.is_one_of_many:
+        return NodeCondition.UNKNOWN
     return _of_silence(stream, evidence, now_s)
 
 

@@ -54,6 +54,7 @@ from dray.scheduler.nodes.core.conditions import (
     Finding,
     Stream,
     StreamKind,
+    find_mass_loss,
     node_condition,
 )
 from dray.scheduler.nodes.core.traffic import Traffic
@@ -126,6 +127,8 @@ class _Node:
     granted_at_s: float = 0.0
     lapses_unix_s: float = 0.0
     has_lapsed: bool = False
+    is_catching_up: bool = False
+    engine_away_since_unix_s: float = 0.0
     seen: NodeObservation | None = None
     """The cached result of `observation`; None: something has changed since."""
 
@@ -152,6 +155,8 @@ class _Node:
                 refused=self.refused,
                 lapses_unix_s=self.lapses_unix_s,
                 has_lapsed=self.has_lapsed,
+                is_catching_up=self.is_catching_up,
+                engine_away_since_unix_s=self.engine_away_since_unix_s,
             )
         return self.seen
 
@@ -200,6 +205,7 @@ class Observations:
         node.life, node.info = hello.node.life, hello.node
         node.unread = ""
         node.goodbye = None
+        node.is_catching_up = bool(node.tasks)
         self._asking.pop(hello.node.node_id, None)
         self._forget_reporter(hello.node.node_id)
 
@@ -309,6 +315,9 @@ class Observations:
             case FaultReport():
                 has_changed = node.faults != message.faults
                 node.faults = message.faults
+                is_away = any(fault.kind is FaultKind.DOCKER_AWAY for fault in message.faults)
+                since_unix_s = node.engine_away_since_unix_s or now_unix_s
+                node.engine_away_since_unix_s = since_unix_s if is_away else 0.0
                 return has_changed
             case EvidenceReport():
                 self._take_evidence(node_id, message, now_s)
@@ -377,10 +386,11 @@ class Observations:
         """Judge every registered node again; return the changes of condition, by node id."""
         known = frozenset(registered)
         self._note_times(known, now_s)
+        lost_together = find_mass_loss(self._silent_since(known), len(known), now_s)
         changes = []
         for node_id in sorted(known - self._settled):
             node = self._node(node_id)
-            after = self._judged(node_id, node, now_s)
+            after = self._judged(node_id, node, now_s, is_one_of_many=node_id in lost_together)
             if after is NodeCondition.READY:
                 node.ready_at_s = now_s
                 if node_id not in self._missed:
@@ -459,12 +469,12 @@ class Observations:
         self._up.add(node_id)
 
     def _take_attempts(self, node: _Node, message: AttemptReports, now_unix_s: float) -> bool:
-        has_changed = message.is_complete and not node.has_all
+        has_changed = message.is_complete and (node.is_catching_up or not node.has_all)
         node.pulls = message.pulls
         listed = {report.task_id for report in message.attempts}
         gone = set(message.forgotten_tasks)
         if message.is_complete:
-            node.has_all = True
+            node.has_all, node.is_catching_up = True, False
             gone |= node.tasks - listed
         for task_id in gone:
             has_changed |= task_id in node.tasks
@@ -627,7 +637,24 @@ class Observations:
             left += is_lately or (is_early and node_id in self._expected)
         return len(registered & self._settled) + left
 
-    def _judged(self, node_id: NodeId, node: _Node, now_s: float) -> NodeCondition:
+    def _silent_since(self, registered: frozenset[NodeId]) -> dict[NodeId, float]:
+        """Return when the nodes were last ready from which peers now hear nothing at all."""
+        since_s = {}
+        for node_id in self._missed.keys() & registered:
+            node = self._node(node_id)
+            # A stream is found lost a moment after the probes fail: until then it takes more proof.
+            witnesses = WITNESSES_NEEDED if node_id in self._up else 1
+            if node.goodbye is not None or not self._is_silent(node_id, witnesses):
+                continue
+            if node.ready_at_s is not None:
+                since_s[node_id] = node.ready_at_s
+            elif node_id in self._expected:
+                since_s[node_id] = self._started_s
+        return since_s
+
+    def _judged(
+        self, node_id: NodeId, node: _Node, now_s: float, *, is_one_of_many: bool
+    ) -> NodeCondition:
         is_up, up = node_id in self._up, len(self._up)
         if is_up and node_id not in self._missed:
             return NodeCondition.READY
@@ -638,6 +665,7 @@ class Observations:
             self._few_since_s,
             self._half_since_s,
             is_lossy=now_s - self._false_alarm_at_s < LOSSY_S,
+            is_one_of_many=is_one_of_many,
         )
         after = node_condition(node.stream, evidence, now_s)
         was_down = node.condition is NodeCondition.DOWN and node.stream.kind in _LOST

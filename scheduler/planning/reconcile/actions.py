@@ -54,7 +54,9 @@ class ActionReason(enum.Enum):
     NODE_UNREACHABLE = "node out of reach"
     NODE_REMOVED = "node removed"
     NODE_DRAINED = "node drained"
+    ENGINE_UNAVAILABLE = "engine unavailable"
     DUPLICATE = "slot held twice"
+    NOT_NEEDED = "another task of the slot serves"
     NODE_UNSUITABLE = "node no longer fits"
     JOB_DONE = "job done"
     ROLLED_BACK = "rolled back"
@@ -108,7 +110,8 @@ class MoveTask:
     A round may carry out only a part of it; the next plan continues from there. STOP_FIRST: the old
     task is told to stop, and a later plan makes the new one when that end was reported.
     START_FIRST: the new task is made, and a later plan stops the old one when the new one runs. A
-    task on a node that is down leaves its assignment in the commit that adds the new one.
+    task on a node that is down is not waited for: with STOP_FIRST it leaves its assignment in the
+    commit that adds the new one; with START_FIRST it stays there, in case its node returns.
 
     Attributes:
         slot: The slot.

@@ -4,11 +4,14 @@ The newest revision decides, with two exceptions. After an update has stopped, n
 get the revision from before it. And a revision that runs on fewer nodes ends the tasks on the
 others only after it has run well, because otherwise a failing one would have removed them for
 nothing.
+
+A task on a node that is down stays assigned for a while, since no other node could replace it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
 from dray.model import ServiceKey, ServiceModeKind, ServiceRecord
 from dray.names import NodeId
@@ -18,7 +21,9 @@ from dray.scheduler.planning.reconcile.actions import ActionReason
 from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
-__all__ = ["homes_of", "numbers_of_nodes", "outlasts_update", "why_unwanted"]
+__all__ = ["awaits_node", "homes_of", "numbers_of_nodes", "outlasts_update", "why_unwanted"]
+
+NODE_AWAITED_S: Final = 300.0  # after the failover delay; outlasts the restart of a switch
 
 
 def homes_of(
@@ -81,6 +86,26 @@ def why_unwanted(situation: Situation, items: list[AssignedTask]) -> ActionReaso
     if situation.is_drained(node_id):
         return ActionReason.NODE_DRAINED
     return ActionReason.NODE_UNSUITABLE
+
+
+def awaits_node(situation: Situation, runs: ServiceRecord, item: AssignedTask) -> bool:
+    """Return whether a task stays assigned to a node that is down, to keep running if it returns.
+
+    Args:
+        situation: What the plan is made from.
+        runs: The revision that tasks are updated to.
+        item: The task.
+    """
+    key = item.task.slot.service_key
+    failover_unix_s = situation.failover_at(item.node_id, key)
+    return (
+        failover_unix_s is not None
+        and not item.task.stop
+        and situation.is_registered(item.node_id)
+        and not situation.is_drained(item.node_id)
+        and situation.same_work(key, item.task.service_revision, runs.revision)
+        and not situation.has_passed(failover_unix_s + NODE_AWAITED_S)
+    )
 
 
 def outlasts_update(situation: Situation, runs: ServiceRecord, item: AssignedTask) -> bool:

@@ -41,7 +41,9 @@ from dray.scheduler.planning.reconcile.data.volumes import (
     pinning_of,
     volume_keys,
 )
+from dray.scheduler.planning.reconcile.failover import describe_failover_delays
 from dray.scheduler.planning.reconcile.global_slots import (
+    awaits_node,
     homes_of,
     numbers_of_nodes,
     outlasts_update,
@@ -101,8 +103,8 @@ def plan_service(situation: Situation, key: ServiceKey, record: ServiceRecord) -
     waits = unmet_dependency(situation, record)
     if waits:
         plan.notes.append(Note(subject_of(key), waits))
-    if record.spec.dray.singleton:
-        plan.notes += [Note(subject_of(key), why) for why in waits_of_singleton(situation, key)]
+    describe = waits_of_singleton if record.spec.dray.singleton else describe_failover_delays
+    plan.notes += [Note(subject_of(key), why) for why in describe(situation, key)]
     is_global = record.spec.mode.kind in GLOBAL_KINDS
     # The revision that tasks are updated to decides where they may be, and where their data is.
     rollout = _continued(situation, record, situation.snapshot.rollouts.get(key))
@@ -177,6 +179,8 @@ def _end_unwanted(
         plan.notes.append(Note(subject_of(ServiceKey(record.project, record.spec.name)), message))
     is_global = record.spec.mode.kind in GLOBAL_KINDS
     for items in unwanted:
+        if is_global:
+            stay |= {item.task.task_id for item in items if awaits_node(situation, runs, item)}
         reason = why_unwanted(situation, items) if is_global else ActionReason.SCALED_DOWN
         leaving = [item for item in items if item.task.task_id not in stay]
         plan.ends += end_all(situation, leaving, reason, is_singleton=record.spec.dray.singleton)

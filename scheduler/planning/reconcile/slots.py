@@ -1,20 +1,23 @@
 """Plans one slot: which tasks end and which one is created, so that it has exactly one task.
 
-- Of several tasks the one that need not be replaced is kept, then one that has not ended, then one
-  that serves, then the highest (epoch, task id).
+- Of several tasks the one that need not be replaced is kept, then one that serves, then one that
+  has not ended, then the highest (epoch, task id). While it does not serve, one other task may stay
+  as a standby: neither ends until one of them serves.
 - STOP_FIRST: the next task waits for the reported end of the last one. START_FIRST: the last one is
-  kept until the next one runs. Tasks leave a node that is drained, isolated or no longer suitable
-  start-first whatever the service says, unless two tasks would write the same data; a singleton
-  never has a second task.
-- A task on a node that is down or was removed is not waited for. A singleton is, until its last
-  grant has run out; then it is replaced, whatever its node is considered to be.
+  kept until the next one runs. Tasks leave a node that is drained, isolated, no longer suitable or
+  without a Docker Engine start-first whatever the service says, unless two tasks would write the
+  same data; a singleton never has a second task.
+- A task on a node that is down or was removed is not waited for. Unless it has data, it stays
+  assigned until its successor serves: if the node returns first, it is kept and the successor ends.
+  A singleton is waited for until its last grant has run out; then it is replaced, whatever its node
+  is considered to be.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dray.model import ServiceRevision, ServiceSpec, SlotKey, UpdateOrder
+from dray.model import AttemptState, ServiceRevision, ServiceSpec, SlotKey, UpdateOrder
 from dray.names import NodeId
 from dray.scheduler.planning.placement.constraints.eligibility import suits
 from dray.scheduler.planning.reconcile.actions import (
@@ -25,6 +28,7 @@ from dray.scheduler.planning.reconcile.actions import (
     MoveTask,
     StopTask,
 )
+from dray.scheduler.planning.reconcile.failover import is_stuck
 from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.snapshot import VolumeKey
@@ -71,6 +75,12 @@ class Slot:
     is_shared: bool = False
     replaces_for: ActionReason = ActionReason.NEW_REVISION
 
+    @property
+    def may_overlap(self) -> bool:
+        """Whether two of its tasks may run on different nodes without harm to its data."""
+        has_data = self.is_shared or self.pinned_to is not None or bool(self.pins)
+        return not self.is_singleton and not has_data
+
 
 class WellSlots:
     """A fast check for slots that need no change, as nearly all of them, nearly always.
@@ -115,6 +125,7 @@ class WellSlots:
             and not situation.is_down(node_id)
             and not situation.is_drained(node_id)
             and not situation.is_isolated(node_id)
+            and not situation.is_engine_away(node_id)
             and not (self._spec.dray.singleton and situation.has_lapsed(node_id))
             and _may_stay(situation, self._spec, node_id)
         )
@@ -140,7 +151,9 @@ def plan_slot(
     standby = _standby(situation, slot, keep, others)
     for item in others:
         if item is not standby:
-            reason = _reason_to_move(situation, slot, item) or ActionReason.DUPLICATE
+            is_beaten = situation.serves(keep) and not situation.serves(item)
+            spare = ActionReason.NOT_NEEDED if is_beaten else ActionReason.DUPLICATE
+            reason = _reason_to_move(situation, slot, item) or spare
             ends += end_all(situation, [item], reason, is_singleton=slot.is_singleton)
     if not slot.may_begin:
         return ends, []
@@ -197,33 +210,53 @@ def _is_spent(situation: Situation, slot: Slot, item: AssignedTask) -> bool:
     )
 
 
-def _worth(situation: Situation, slot: Slot, item: AssignedTask) -> tuple[bool, bool, bool, bool]:
+def _worth(situation: Situation, slot: Slot, item: AssignedTask) -> tuple[bool, ...]:
     """Return the rank of a task among several of one slot, before (epoch, task id).
 
     A task that need not be replaced wins, since ids within an epoch do not tell which of two is
-    newer. Of several such tasks, one that has not ended wins; of several others, one that serves.
+    newer. Then one that serves wins, then one that would if its node returned.
     """
-    stays = _reason_to_move(situation, slot, item) is None
-    has_ended = situation.has_ended(item, is_singleton=slot.is_singleton)
-    serves = not stays and situation.serves(item)
-    return (not situation.is_given_up(item), stays, not has_ended, serves)
+    reason = _reason_to_move(situation, slot, item)
+    is_present = not situation.is_given_up(item)
+    may_return = reason is ActionReason.NODE_DOWN and slot.may_overlap
+    return (
+        is_present and reason is None,
+        situation.serves(item),
+        may_return and _was_running(situation, item),
+        is_present,
+        not situation.has_ended(item, is_singleton=slot.is_singleton),
+    )
+
+
+def _was_running(situation: Situation, item: AssignedTask) -> bool:
+    """Return whether a task ran at its last report, however old that is."""
+    attempt = situation.attempt(item)
+    return attempt is not None and attempt.state is AttemptState.RUNNING
 
 
 def _standby(
     situation: Situation, slot: Slot, keep: AssignedTask, others: list[AssignedTask]
 ) -> AssignedTask | None:
-    """Return the older task that serves until the one to keep runs, or None."""
+    """Return the task that stays beside the one to keep until either of them serves, or None."""
     if slot.is_singleton or situation.serves(keep):
         return None
     if _reason_to_move(situation, slot, keep) is not None:
         return None  # then this one serves until its successor runs
-    candidates = [
-        item
-        for item in others
-        if not situation.is_given_up(item)
-        and _order(slot, _reason_to_move(situation, slot, item)) is UpdateOrder.START_FIRST
-    ]
-    return max(candidates, key=situation.serves, default=None)
+    attempt = situation.attempt(keep)
+    has_completed = attempt is not None and attempt.state is AttemptState.COMPLETED
+
+    def may_stay(item: AssignedTask) -> bool:
+        reason = _reason_to_move(situation, slot, item)
+        if reason in (None, ActionReason.NODE_DOWN):
+            is_over = has_completed or situation.has_reported_end(item)
+            return slot.may_overlap and not is_over
+        return _order(situation, slot, item, reason) is UpdateOrder.START_FIRST
+
+    return max(
+        filter(may_stay, others),
+        key=lambda item: (situation.serves(item), _was_running(situation, item)),
+        default=None,
+    )
 
 
 def _create(situation: Situation, slot: Slot, leaving: list[AssignedTask]) -> list[Action]:
@@ -231,7 +264,11 @@ def _create(situation: Situation, slot: Slot, leaving: list[AssignedTask]) -> li
     if not slot.may_begin:
         return []
     waits = slot.is_singleton or slot.order is UpdateOrder.STOP_FIRST
-    has_room = all(situation.has_ended(item, is_singleton=slot.is_singleton) for item in leaving)
+    has_room = all(
+        situation.has_ended(item, is_singleton=slot.is_singleton)
+        or (slot.may_overlap and situation.is_engine_away(item.node_id))
+        for item in leaving
+    )
     if waits and not has_room:
         return []
     if not leaving:
@@ -278,14 +315,24 @@ def _move(situation: Situation, slot: Slot, keep: AssignedTask) -> list[Action]:
             situation.new_task_id(),
             slot.revision,
             reason,
-            UpdateOrder.STOP_FIRST if slot.is_singleton else _order(slot, reason),
+            _order(situation, slot, keep, reason),
             target,
             slot.pins,
         )
     ]
 
 
-def _order(slot: Slot, reason: ActionReason | None) -> UpdateOrder:
+def _order(
+    situation: Situation, slot: Slot, item: AssignedTask, reason: ActionReason | None
+) -> UpdateOrder:
+    """Return whether a task ends before or after its successor starts."""
+    if slot.is_singleton or reason is ActionReason.NODE_REMOVED:
+        return UpdateOrder.STOP_FIRST
+    if reason is ActionReason.NODE_DOWN:
+        may_return = slot.may_overlap and not situation.has_reported_end(item)
+        return UpdateOrder.START_FIRST if may_return else UpdateOrder.STOP_FIRST
+    if slot.may_overlap and situation.is_engine_away(item.node_id):
+        return UpdateOrder.START_FIRST  # the node could not stop it
     is_planned = reason in _PLANNED or (
         reason is ActionReason.NODE_UNSUITABLE and slot.pinned_to is None
     )
@@ -306,6 +353,8 @@ def _reason_to_move(situation: Situation, slot: Slot, item: AssignedTask) -> Act
         return slot.replaces_for
     if slot.pinned_to is not None:
         return ActionReason.NODE_UNSUITABLE if item.node_id != slot.pinned_to else None
+    if slot.spec is not None and is_stuck(situation, slot.spec, item):
+        return ActionReason.ENGINE_UNAVAILABLE
     if slot.may_leave and situation.is_drained(item.node_id):
         return ActionReason.NODE_DRAINED
     if situation.is_isolated(item.node_id) and (slot.may_leave or not slot.is_shared):

@@ -50,6 +50,7 @@ _Node: TypeAlias = tuple[
     frozenset[FaultKind],
     bool,
     bool,
+    bool,
 ]
 _NOBODY: Mapping[TaskId, AttemptReport] = {}
 
@@ -120,7 +121,7 @@ class DirtyProjects:
         if is_time:
             _queue(self._changed, self._timed)
             self._timed = set()
-        if before is None or is_full:
+        if before is None or is_full or before.cluster != snapshot.cluster:
             _queue(self._swept, {key.project for key in chain(snapshot.services, self._held)})
         looked = self._next(snapshot)
         asked = {key for key in snapshot.services if key.project in looked}
@@ -215,7 +216,7 @@ def _node(snapshot: Snapshot, observed: Observed, node_id: NodeId) -> _Node:
     node = observed.nodes.get(node_id)
     record = snapshot.nodes[node_id]
     if node is None:
-        return (record, None, None, False, False, frozenset(), frozenset(), False, False)
+        return (record, None, None, False, False, frozenset(), frozenset(), False, False, False)
     return (
         record,
         node.condition,
@@ -226,6 +227,7 @@ def _node(snapshot: Snapshot, observed: Observed, node_id: NodeId) -> _Node:
         frozenset(fault.kind for fault in node.faults),
         bool(node.unread),
         node.has_lapsed,
+        node.is_catching_up,
     )
 
 

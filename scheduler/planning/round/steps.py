@@ -6,7 +6,8 @@ that a plan which is committed in part never stores a slot twice or loses it.
 How much of an action is carried out at once:
 
 - A move off a node that is gone: the old task leaves its assignment in the step that adds the new
-  one. Without room for the new one nothing is done.
+  one. Without room for the new one nothing is done. A start-first failover is the exception: the
+  old task stays assigned, so that its node does not stop it if it returns.
 - START_FIRST: the new task is added; a later plan ends the old one when the new one runs.
 - STOP_FIRST: the old task is told to end; a later plan adds the new one when that end was reported.
 """
@@ -180,6 +181,8 @@ def _edits(
 
 def _is_gone(snapshot: Snapshot, observed: Observed, move: MoveTask) -> bool:
     """Return whether the old task is lost: its node is down, was removed, or had a singleton."""
+    if move.reason is ActionReason.NODE_DOWN and move.order is UpdateOrder.START_FIRST:
+        return False
     node = observed.nodes.get(move.old_node_id)
     is_down = node is not None and node.condition is NodeCondition.DOWN
     is_lost = is_down or move.reason is ActionReason.NODE_UNREACHABLE

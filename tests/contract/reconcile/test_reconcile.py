@@ -76,7 +76,7 @@ def test_the_same_arguments_give_the_same_plan() -> None:
     first = reconcile(a_snapshot(records, tasks), NOTHING_KNOWN, 0.0, CountingIds())
     again = reconcile(a_snapshot(records[::-1], backwards), NOTHING_KNOWN, 0.0, CountingIds())
     assert first == again
-    assert len(first.actions) == 6
+    assert len(first.actions) == 5  # of two unknown tasks of one slot neither ends
 
 
 @pytest.mark.parametrize(
@@ -142,6 +142,8 @@ def test_tasks_of_a_dead_node_are_replaced_in_one_plan() -> None:
     assert {action.reason for action in plan.actions} == {ActionReason.NODE_DOWN}
     assert world.carry_out(plan) == []
     assert world.plan().actions == ()
+    world.report()
+    world.carry_out(world.plan())
     assert world.tasks[lost] == []
     assert world.live() == dict.fromkeys(world.wanted(), 1)
 

@@ -39,6 +39,7 @@ from dray.scheduler.planning.placement import (
     place,
 )
 from dray.scheduler.planning.reconcile import (
+    ActionReason,
     AssignmentDrop,
     CreateTask,
     ForgetTask,
@@ -320,7 +321,9 @@ class World:
         if not isinstance(action, MoveTask):
             return
         if self._is_gone(action.old_node_id):
-            self._forget(action.old_node_id, action.old_task_id)
+            is_failover = action.reason is ActionReason.NODE_DOWN
+            if not is_failover or action.order is UpdateOrder.STOP_FIRST:
+                self._forget(action.old_node_id, action.old_task_id)
         elif self.moves is Moves.IN_ONE_COMMIT:
             self._stop(action.old_node_id, action.old_task_id)
 

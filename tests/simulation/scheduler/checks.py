@@ -294,7 +294,7 @@ class Checker:
                 task.slot in self._moving()
                 or self._may_overlap(task.slot, tasks)
                 or any(
-                    self._is_left(name, node_id) or self._was_just_changed(task.slot, node_id)
+                    self._may_leave(name, node_id) or self._was_just_changed(task.slot, node_id)
                     for node_id, _ in held
                 )
             ):
@@ -428,6 +428,10 @@ class Checker:
         held: list[tuple[SimNode, TaskAssignment]],
     ) -> list[str]:
         if record is None:
+            item = self._world.data.item(keys.service_key(slot.service_key))
+            mode = None if item is None else self._world.decoded(item, ServiceRecord).spec.mode
+            if mode is not None and mode.kind is ServiceModeKind.GLOBAL:  # it waits for its node
+                held = [(node, task) for node, task in held if node.has_power]
             return [f"{slot} is held by {node.name}, and not wanted" for node, _ in held]
         assigned = {node_id: tasks.values() for node_id, tasks in self._assigned.items()}
         home = self._only_home(slot, record)

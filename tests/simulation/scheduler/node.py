@@ -71,6 +71,7 @@ class NodeWorld(Protocol):
     schedulers: list[SimScheduler]
     broken: list[str]
     cpus: int
+    start_s: float
     completed: set[tuple[SlotKey, ServiceRevision]]
     loads: dict[str, int]
 
@@ -504,7 +505,7 @@ class SimNode:
 
     async def _work(self, run: Run) -> None:
         rng = self._world.rng
-        await asyncio.sleep(rng.uniform(0.05, 1.0))
+        await asyncio.sleep(self._world.start_s + rng.uniform(0.05, 1.0))
         await self.gate()
         if run.is_one:
             await self._granted(run)

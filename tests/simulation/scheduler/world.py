@@ -85,6 +85,7 @@ class SchedulerWorld:
         self.loop = loop
         self.broken: list[str] = []
         self.cpus = self.rng.choice((2, 2, 4))  # of each node; with two not everything has room
+        self.start_s = 0.0  # how much longer than usual a task takes until it serves
         self.completed: set[tuple[SlotKey, ServiceRevision]] = set()
         self.data = MemoryData(loop.time)
         self.checker = Checker(self)
@@ -394,6 +395,12 @@ class SchedulerWorld:
                 others = [each.name for each in self.nodes.values()]
                 self.at(start_s, lambda: self._cut(node, others))
                 self.at(end_s, lambda: self._heal(node))
+
+    def unplug(self, node: SimNode, for_s: float) -> None:
+        """Take a node's link down for some time."""
+        machines = (*self.nodes.values(), *self.schedulers)
+        self._cut(node, [machine.name for machine in machines])
+        self.at(self.now_s() + for_s, lambda: self._heal(node))
 
     def _cut(self, node: SimNode, others: list[str]) -> None:
         self._cuts |= {frozenset((node.name, other)) for other in others if other != node.name}

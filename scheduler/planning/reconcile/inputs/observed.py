@@ -44,6 +44,9 @@ class NodeObservation:
         lapses_unix_s: It is out of reach, and no singleton runs there from then on, as far as the
             wall clock can be trusted; 0: it is not.
         has_lapsed: No singleton runs there any more.
+        is_catching_up: It has reconnected, and has not reported its tasks again yet.
+        engine_away_since_unix_s: Since when its Docker Engine has not responded, by the leader's
+            clock; 0: it responds.
     """
 
     condition: NodeCondition
@@ -60,6 +63,8 @@ class NodeObservation:
     refused: str = ""
     lapses_unix_s: float = 0.0
     has_lapsed: bool = False
+    is_catching_up: bool = False
+    engine_away_since_unix_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +88,9 @@ class Observed:
     def serves(self, node_id: NodeId, task_id: TaskId) -> bool:
         """Return whether a task was reported as running and healthy, on a node that is up."""
         attempt, node = self.attempts.get(task_id), self.nodes.get(node_id)
-        if attempt is None or (node is not None and node.condition not in _UP):
+        if attempt is None:
+            return False
+        if node is not None and (node.condition not in _UP or node.is_catching_up):
             return False
         is_well = attempt.health in (Health.NONE, Health.HEALTHY)
         return attempt.state is AttemptState.RUNNING and is_well

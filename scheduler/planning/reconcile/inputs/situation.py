@@ -32,6 +32,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 __all__ = ["SINGLETON_MARGIN_S", "AssignedTask", "Situation"]
 
 SINGLETON_MARGIN_S = GRANT_S + 2.0  # the least that a singleton is waited for; 2 s are for clocks
+ENGINE_GRACE_S = 10.0  # a restart of the Docker Engine takes less
 
 
 class Situation:
@@ -66,6 +67,12 @@ class Situation:
         if self.wake_at_unix_s is None or at_unix_s < self.wake_at_unix_s:
             self.wake_at_unix_s = at_unix_s
 
+    def has_passed(self, at_unix_s: float) -> bool:
+        """Return whether a time has come; if not, request a plan for then."""
+        if self.now_unix_s < at_unix_s:
+            self.wake_at(at_unix_s)
+        return self.now_unix_s >= at_unix_s
+
     def new_task_id(self) -> TaskId:
         """Return the id of a new task."""
         return TaskId(self.ids.new())
@@ -89,6 +96,34 @@ class Situation:
         """Return whether a node is down."""
         node = self.node(node_id)
         return node is not None and node.condition is NodeCondition.DOWN
+
+    def failover_at(self, node_id: NodeId, service: ServiceKey) -> float | None:
+        """Return when a service stops waiting for a node; None: the node is not down."""
+        node = self.node(node_id)
+        if node is None or node.condition is not NodeCondition.DOWN:
+            return None
+        # The stored verdict outlasts a change of leader. A time in the future is of a wrong clock.
+        verdict = self.snapshot.node_verdicts.get(node_id)
+        times = (node.since_unix_s, verdict.down_since_unix_s if verdict else node.since_unix_s)
+        since_unix_s = min((at_s for at_s in times if at_s <= self.now_unix_s), default=0.0)
+        record = self.snapshot.services.get(service)
+        if record is None or node.is_leaving:
+            return since_unix_s
+        delay_s = record.spec.dray.failover_delay_s
+        return since_unix_s + (
+            self.snapshot.cluster.failover_delay_s if delay_s is None else delay_s
+        )
+
+    def is_failover_due(self, node_id: NodeId, service: ServiceKey) -> bool:
+        """Return whether a node has been down for a service's failover delay."""
+        due_unix_s = self.failover_at(node_id, service)
+        return due_unix_s is not None and self.has_passed(due_unix_s)
+
+    def is_engine_away(self, node_id: NodeId) -> bool:
+        """Return whether a node's Docker Engine has not responded for `ENGINE_GRACE_S`."""
+        node = self.node(node_id)
+        since_unix_s = node.engine_away_since_unix_s if node is not None else 0.0
+        return since_unix_s > 0 and self.has_passed(since_unix_s + ENGINE_GRACE_S)
 
     def is_isolated(self, node_id: NodeId) -> bool:
         """Return whether a node's peers cannot reach it."""
@@ -114,19 +149,21 @@ class Situation:
     def is_given_up(self, item: AssignedTask, *, is_singleton: bool = False) -> bool:
         """Return whether a task is lost with its node, which is down or was removed.
 
+        A task that should run is waited for during its service's failover delay.
+
         A singleton is lost when its last grant has run out, whatever became of its node, and not
         before: a node that was removed by force may have run it until then.
         """
         if self.is_registered(item.node_id):
-            return self.has_lapsed(item.node_id) if is_singleton else self.is_down(item.node_id)
+            if is_singleton:
+                return self.has_lapsed(item.node_id)
+            return self.is_down(item.node_id) and (
+                item.task.stop or self.is_failover_due(item.node_id, item.task.slot.service_key)
+            )
         verdict = self.snapshot.node_verdicts.get(item.node_id)
         if verdict is None or not is_singleton:
             return True
-        over_at_s = (verdict.down_since_unix_s or self.now_unix_s) + SINGLETON_MARGIN_S
-        if self.now_unix_s < over_at_s:
-            self.wake_at(over_at_s)
-            return False
-        return True
+        return self.has_passed((verdict.down_since_unix_s or self.now_unix_s) + SINGLETON_MARGIN_S)
 
     def has_lapsed(self, node_id: NodeId) -> bool:
         """Return whether a node is out of reach for so long that no singleton runs there.

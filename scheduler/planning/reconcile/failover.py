@@ -1,0 +1,44 @@
+"""Decides which tasks a failing node can no longer run, and explains what a failover waits for."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+from dray.model import JOB_KINDS, AttemptState, Health, RestartCondition, ServiceKey, ServiceSpec
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+
+__all__ = ["describe_failover_delays", "is_stuck"]
+
+
+def is_stuck(situation: Situation, spec: ServiceSpec, item: AssignedTask) -> bool:
+    """Return whether a task does not serve, and cannot until its node's Docker Engine responds.
+
+    A job or a service without restarts that has started is never stuck: only the engine knows
+    whether it has done its work.
+    """
+    if not situation.is_engine_away(item.node_id) or situation.has_reported_end(item):
+        return False
+    attempt = situation.attempt(item)
+    if attempt is None:
+        return False
+    if attempt.state is not AttemptState.RUNNING:
+        return not attempt.is_asleep
+    runs_once = spec.mode.kind in JOB_KINDS or spec.task.restart.condition is RestartCondition.NONE
+    return not runs_once and attempt.health in (Health.STARTING, Health.UNHEALTHY)
+
+
+def describe_failover_delays(situation: Situation, service: ServiceKey) -> Iterator[str]:
+    """Yield a sentence for each node that is down, and that the service still waits for."""
+    if not situation.snapshot.node_verdicts:
+        return  # no node is down: the usual case needs no look at the tasks
+    slots = situation.held.get(service, {}).values()
+    for node_id in sorted({item.node_id for items in slots for item in items}):
+        due_unix_s = situation.failover_at(node_id, service)
+        if due_unix_s is not None and not situation.has_passed(due_unix_s):
+            due = datetime.fromtimestamp(due_unix_s, UTC)
+            yield (
+                f"node {situation.node_name(node_id)} is down; its tasks are not replaced before "
+                f"{due:%H:%M:%S} UTC (failover delay)"
+            )

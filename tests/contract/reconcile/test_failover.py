@@ -1,0 +1,178 @@
+"""A healthy task ends only when its successor serves; a task that cannot run is moved."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    Health,
+    Mount,
+    MountKind,
+    NodeCondition,
+    ServiceExtensions,
+    ServiceMode,
+    ServiceModeKind,
+    UpdateOrder,
+)
+from dray.scheduler.planning.reconcile import ActionReason, MoveTask, StopTask, reconcile
+from dray.scheduler.planning.reconcile.global_slots import NODE_AWAITED_S
+from dray.scheduler.planning.reconcile.inputs.situation import ENGINE_GRACE_S
+from tests.builders import a_container, a_key, a_record, a_service, node_id
+from tests.contract.reconcile.world import World
+
+
+def settled(spec=None):
+    """Return a world in which a service runs, the node of its first task, and that task."""
+    world = World.of(a_record(spec or a_service()))
+    world.settle()
+    number = next(number for number, tasks in world.tasks.items() if tasks)
+    return world, number, world.tasks[number][0]
+
+
+def report(world, task, state=AttemptState.RUNNING, health=Health.NONE):
+    """Let a task be reported in a state."""
+    world.attempts[task.task_id] = AttemptReport(task.task_id, 1, state, health)
+
+
+def start_successor(world, old, state=AttemptState.RUNNING, health=Health.STARTING):
+    """Carry out the plan, and return the new task, which does not serve."""
+    world.carry_out(world.plan())
+    (new,) = (task for task in world.all_tasks() if task.task_id != old.task_id)
+    report(world, new, state, health)
+    assert world.plan().actions == ()
+    return new
+
+
+def stops(plan):
+    """Return the tasks that a plan stops, and why; it must do nothing else."""
+    assert all(isinstance(action, StopTask) for action in plan.actions), plan.actions
+    return [(action.task_id, action.reason) for action in plan.actions]
+
+
+def plan_with(world, number, **observed):
+    """Return the plan when more is known of one node."""
+    seen = world.observed()
+    nodes = {**seen.nodes, node_id(number): replace(seen.nodes[node_id(number)], **observed)}
+    return reconcile(world.snapshot(), replace(seen, nodes=nodes), world.now_unix_s, world.ids)
+
+
+def plan_without_engine(world, number, away_s=ENGINE_GRACE_S):
+    """Return the plan when a node's engine has not responded for some time."""
+    return plan_with(world, number, engine_away_since_unix_s=world.now_unix_s - away_s)
+
+
+def test_a_returning_node_keeps_its_task_and_the_replacement_is_cancelled():
+    """Nothing ends while the node is on its way back, or before it has reported again."""
+    world, number, old = settled()
+    world.conditions[number] = NodeCondition.DOWN
+    new = start_successor(world, old)
+    world.conditions[number] = NodeCondition.UNREACHABLE
+    assert world.plan().actions == ()
+    world.conditions[number] = NodeCondition.READY
+    assert plan_with(world, number, is_catching_up=True).actions == ()
+    assert stops(world.plan()) == [(new.task_id, ActionReason.NOT_NEEDED)]
+
+
+def test_after_a_reboot_the_first_task_that_serves_is_kept():
+    """Both start; the replacement is ready first."""
+    world, number, old = settled()
+    world.conditions[number] = NodeCondition.DOWN
+    new = start_successor(world, old)
+    world.conditions[number] = NodeCondition.READY
+    report(world, old, AttemptState.PULLING)
+    assert world.plan().actions == ()
+    report(world, new, health=Health.HEALTHY)
+    assert stops(world.plan()) == [(old.task_id, ActionReason.NOT_NEEDED)]
+
+
+@pytest.mark.parametrize("state", [AttemptState.PULLING, AttemptState.REJECTED])
+def test_activating_a_drained_node_keeps_the_healthy_task(state):
+    """The successor that cannot start is the one that ends."""
+    world, number, old = settled()
+    world.drained.add(number)
+    new = start_successor(world, old, state)
+    world.drained.clear()
+    assert [action.task_id for action in world.plan().actions] == [new.task_id]
+
+
+def test_a_global_task_waits_for_its_node_for_a_while():
+    """No other node could replace it; after minutes it is forgotten."""
+    world, number, task = settled(a_service(mode=ServiceMode(ServiceModeKind.GLOBAL, 0)))
+    world.conditions[number] = NodeCondition.DOWN
+    since_unix_s = world.now_unix_s
+    plan = plan_with(world, number, since_unix_s=since_unix_s)
+    assert (plan.actions, plan.wake_at_unix_s) == ((), since_unix_s + NODE_AWAITED_S)
+    world.now_unix_s += NODE_AWAITED_S
+    plan = plan_with(world, number, since_unix_s=since_unix_s)
+    assert [action.task_id for action in plan.actions] == [task.task_id]
+
+
+@pytest.mark.parametrize(("own_s", "delay_s"), [(None, 60.0), (20.0, 20.0), (0.0, 0.0)])
+def test_the_failover_delay_of_a_service_overrides_the_clusters(own_s, delay_s):
+    """The plan names the time, and says why it waits."""
+    world, number, _ = settled(a_service(dray=ServiceExtensions(failover_delay_s=own_s)))
+    world.conditions[number] = NodeCondition.DOWN
+    seen, since_unix_s = world.observed(), world.now_unix_s
+    down = replace(seen.nodes[node_id(number)], since_unix_s=since_unix_s)
+    seen = replace(seen, nodes={**seen.nodes, node_id(number): down})
+
+    def plan_after(seconds):
+        snapshot = world.snapshot()
+        snapshot = replace(snapshot, cluster=replace(snapshot.cluster, failover_delay_s=60.0))
+        return reconcile(snapshot, seen, since_unix_s + seconds, world.ids)
+
+    if delay_s:
+        world.carry_out(plan_after(0.0))
+        waiting = plan_after(delay_s - 1.0)
+        assert (waiting.actions, waiting.wake_at_unix_s) == ((), since_unix_s + delay_s)
+        assert any("failover delay" in note.message for note in waiting.notes)
+    assert [action.reason for action in plan_after(delay_s).actions] == [ActionReason.NODE_DOWN]
+
+
+@pytest.mark.parametrize(
+    ("state", "health"),
+    [
+        (AttemptState.PULLING, Health.NONE),
+        (AttemptState.CREATING, Health.NONE),
+        (AttemptState.RUNNING, Health.STARTING),
+        (AttemptState.RUNNING, Health.UNHEALTHY),
+    ],
+)
+def test_dead_and_unstarted_tasks_leave_a_node_without_an_engine(state, health):
+    """They move once the engine has been away for longer than its restart takes."""
+    world, number, task = settled()
+    report(world, task, state, health)
+    assert plan_without_engine(world, number, ENGINE_GRACE_S - 1.0).actions == ()
+    (move,) = plan_without_engine(world, number).actions
+    assert (move.reason, move.order) == (ActionReason.ENGINE_UNAVAILABLE, UpdateOrder.START_FIRST)
+
+
+def test_what_stays_on_a_node_without_an_engine():
+    """A healthy task, a task with local data, and a job that has started."""
+    world, number, _ = settled()
+    assert plan_without_engine(world, number).actions == ()
+    with_data = replace(a_container(), mounts=(Mount(MountKind.VOLUME, "data", "/data"),))
+    job = a_service(mode=ServiceMode(ServiceModeKind.REPLICATED_JOB, 1))
+    for spec in (a_service(container=with_data), job):
+        world, number, task = settled(spec)
+        report(world, task, health=Health.UNHEALTHY)
+        assert plan_without_engine(world, number).actions == ()
+
+
+def test_an_update_does_not_wait_for_a_node_without_an_engine():
+    """The node could never report the end of the old task."""
+    world, number, task = settled()
+    world.revisions[a_key(), task.service_revision] = world.services[a_key()]
+    world.services[a_key()] = a_record(a_service(image="web:2"), revision=2)
+    world.carry_out(replace(world.plan(), actions=()))
+    (move,) = plan_without_engine(world, number).actions
+    assert isinstance(move, MoveTask)
+    assert move.order is UpdateOrder.START_FIRST
+    world.tasks[number] = [replace(task, stop=True)]
+    assert world.plan().actions == ()
+    (create,) = plan_without_engine(world, number).actions
+    assert create.service_revision == 2
