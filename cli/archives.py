@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import copy
 import dataclasses
 import io
 import os
 import posixpath
+import secrets
 import tarfile
 import tempfile
 import threading
@@ -26,7 +29,8 @@ __all__ = ["Packed", "copy_in", "copy_out", "unpack"]
 
 PIECE_BYTES: Final = 65_536
 PIECES_MAX: Final = 16  # packed ahead of the network
-HEADER_BYTES: Final = 512  # of one entry
+HEAD_BYTES_MAX: Final = 1_048_576  # of one entry's headers, with long names and attributes
+LINKS_MAX: Final = 40  # symbolic links in a row, as Linux limits them
 _PERMISSIONS: Final = 0o777  # no set-user-id bit of a container counts here
 
 _Queue: TypeAlias = "Queue[bytes | BaseException | None]"
@@ -42,11 +46,14 @@ async def copy_out(client: Client, options: CopyOptions, place: Path) -> tuple[i
         async for piece in client.copy_from_task(options):
             await asyncio.to_thread(spool.write, piece)
         spool.seek(0)
+        name = ""
         if options.follow_links and await asyncio.to_thread(place.is_dir):
             # The link's name, not that of its target.
-            place /= posixpath.basename(options.path.rstrip("/"))
-        copied = await asyncio.to_thread(unpack, spool, place, keep_owner=options.keep_owner)
-    return copied, place
+            name = posixpath.basename(options.path.rstrip("/"))
+        copied = await asyncio.to_thread(
+            unpack, spool, place, keep_owner=options.keep_owner, name=name
+        )
+    return copied, place / name
 
 
 async def copy_in(client: Client, source: str, options: CopyOptions) -> int:
@@ -60,46 +67,104 @@ async def copy_in(client: Client, source: str, options: CopyOptions) -> int:
     Returns:
         The bytes of its files.
     """
-    here = await asyncio.to_thread(_existing, source)
-    is_content = source.rstrip("/").rpartition("/")[2] == "."
-    folder, entry = await _place_there(client, options, "." if is_content else here.name)
+    here, is_directory = await asyncio.to_thread(_source, source, options.follow_links)
+    name = "." if _is_content(source) else here.name
+    folder, entry = await _destination(client, options, name, is_directory=is_directory)
     archive = Packed(here, entry, follow_links=options.follow_links)
     there = dataclasses.replace(options, path=folder, follow_links=False)
     await client.copy_to_task(there, archive.pieces())
     return archive.content_bytes
 
 
-def _existing(source: str) -> Path:
+def _is_content(source: str) -> bool:
+    return source.rstrip("/").rpartition("/")[2] in (".", "..")
+
+
+def _source(source: str, follow_links: bool) -> tuple[Path, bool]:
+    """Return the path to pack, and whether it is packed as a directory."""
     path = Path(source).absolute()
     if not path.exists():
         raise UsageError(f"there is no {path}")
-    return path
+    if _is_content(source):
+        path = path.resolve()  # `LINK/.` is the directory that the link points to
+    return path, path.is_dir() and (follow_links or not path.is_symlink())
 
 
-async def _place_there(client: Client, options: CopyOptions, name: str) -> tuple[str, str]:
-    """Return the folder to unpack into and the name of the entry.
+async def _destination(
+    client: Client, options: CopyOptions, name: str, *, is_directory: bool
+) -> tuple[str, str]:
+    """Return the directory to unpack into and the name of the entry.
 
-    Into a folder that exists goes an entry of its own name; else the entry gets the path's name.
+    In an existing directory the entry keeps its own name; otherwise it gets the path's name.
+
+    Raises:
+        FailedPrecondition: A directory would replace a file, or the path is a dangling link.
     """
     path = options.path
-    if path.endswith("/") or await _is_folder(client, options):
+    if path.endswith("/"):
         return path, name
+    existing = await _stat(client, options, path, follow_links=True)
+    if existing is not None and existing.isdir():
+        return path, name
+    if existing is not None and is_directory:
+        raise FailedPrecondition(
+            f"cannot replace the file {path} with a directory", hint="choose another name"
+        )
+    path = await _resolve_link(client, options, existing)
     return posixpath.dirname(path) or "/", posixpath.basename(path)
 
 
-async def _is_folder(client: Client, options: CopyOptions) -> bool:
+async def _resolve_link(
+    client: Client, options: CopyOptions, target: tarfile.TarInfo | None
+) -> str:
+    """Return the path that a copy writes: a symbolic link stays, and its target is replaced.
+
+    Args:
+        client: The cluster.
+        options: The destination.
+        target: What the engine finds at the end of all links; None: nothing.
+    """
+    path = options.path
+    for _ in range(LINKS_MAX):
+        entry = await _stat(client, options, path, follow_links=False)
+        if entry is not None and entry.issym():
+            path = posixpath.normpath(posixpath.join(posixpath.dirname(path), entry.linkname))
+        elif path == options.path or (entry and target and entry.get_info() == target.get_info()):
+            return path
+        else:
+            break
+    raise FailedPrecondition(
+        f"{options.path} is a symbolic link whose target cannot be found",
+        hint="name the target itself",
+    )
+
+
+async def _stat(
+    client: Client, options: CopyOptions, path: str, *, follow_links: bool
+) -> tarfile.TarInfo | None:
+    """Return the first entry of a path's archive; None: the path does not exist.
+
+    A long or non-ASCII name puts extension headers before the entry's own.
+    """
     head = b""
+    wanted = dataclasses.replace(options, path=path, follow_links=follow_links)
     try:
-        async for piece in client.copy_from_task(dataclasses.replace(options, follow_links=True)):
-            head += piece
-            if len(head) >= HEADER_BYTES:
-                break
+        async with contextlib.aclosing(client.copy_from_task(wanted)) as pieces:
+            async for piece in pieces:
+                head += piece
+                with (
+                    contextlib.suppress(tarfile.TarError),  # the headers are not complete yet
+                    tarfile.open(fileobj=io.BytesIO(head), mode="r:") as archive,
+                ):
+                    if (entry := archive.next()) is not None:
+                        return entry
+                if len(head) > HEAD_BYTES_MAX:
+                    break
     except DrayError as error:
         if error.code is not ErrorCode.NOT_FOUND:
             raise
-    if len(head) < HEADER_BYTES:
-        return False
-    return tarfile.TarInfo.frombuf(head[:HEADER_BYTES], "utf-8", "surrogateescape").isdir()
+        return None
+    raise FailedPrecondition(f"cannot tell whether {path} is a directory; nothing was copied")
 
 
 class _Pieces(io.RawIOBase):
@@ -180,7 +245,7 @@ class Packed:
         return member
 
 
-def unpack(file: IO[bytes], place: Path, *, keep_owner: bool) -> int:
+def unpack(file: IO[bytes], place: Path, *, keep_owner: bool, name: str = "") -> int:
     """Unpack an archive of one file or folder, by the rules of `docker cp`; return the bytes.
 
     Nothing outside of `place` is written: an archive from a container is not trusted.
@@ -189,14 +254,18 @@ def unpack(file: IO[bytes], place: Path, *, keep_owner: bool) -> int:
         file: The archive.
         place: An existing folder to put it into, or the new name of what is unpacked.
         keep_owner: Keep owner and group, as root.
+        name: Its name in an existing folder; empty: the one in the archive.
+
+    Raises:
+        FailedPrecondition: A directory would replace a file or the reverse; nothing is written.
     """
-    total, place = 0, place.resolve()
+    place = place.resolve()
     with tarfile.open(fileobj=file, mode="r") as archive:
         members = archive.getmembers()
         if not members:
             raise UsageError("nothing was copied: the archive is empty")
         top = members[0].name.split("/")[0]
-        folder, name = (place, top) if place.is_dir() else (place.parent, place.name)
+        folder, name = (place, name or top) if place.is_dir() else (place.parent, place.name)
         if not folder.is_dir():
             raise UsageError(f"there is no folder {folder} here")
         for member in members:
@@ -207,9 +276,24 @@ def unpack(file: IO[bytes], place: Path, *, keep_owner: bool) -> int:
                 member.uid, member.gid = os.getuid(), os.getgid()
                 member.uname = member.gname = ""
                 member.mode &= _PERMISSIONS
-            _extract(archive, member, folder.resolve())
-            total += member.size if member.isfile() else 0
-    return total
+            _check_kind(member, folder / member.name)
+        for member in members:
+            _extract(archive, member, folder)
+    return sum(member.size for member in members if member.isfile())
+
+
+def _check_kind(member: tarfile.TarInfo, path: Path) -> None:
+    """Refuse an entry that would replace a directory with a file, or the reverse."""
+    if not os.path.lexists(path):
+        return
+    is_directory = path.is_dir() and not path.is_symlink()
+    if is_directory != member.isdir():
+        old, new = ("directory", "file") if is_directory else ("file", "directory")
+        old = "symbolic link" if path.is_symlink() else old
+        raise FailedPrecondition(
+            f"cannot replace the {old} {path} with a {new}; nothing was copied",
+            hint="choose another destination",
+        )
 
 
 def _extract(archive: tarfile.TarFile, member: tarfile.TarInfo, folder: Path) -> None:
@@ -222,24 +306,33 @@ def _extract(archive: tarfile.TarFile, member: tarfile.TarInfo, folder: Path) ->
     """
     if not (member.isfile() or member.isdir() or member.issym() or member.islnk()):
         return
-    if folder / member.name == folder:  # of `FOLDER/.`: it is there
+    path = folder / member.name
+    if path == folder:  # of `FOLDER/.`: it is there
         return
-    places = [folder / member.name]
-    if member.islnk():
-        places.append(folder / member.linkname)
-    for place in places:
+    for place in (path, folder / member.linkname) if member.islnk() else (path,):
         if ".." in place.parts or not place.parent.resolve().is_relative_to(folder):
             raise FailedPrecondition(
                 f"the archive from the container contains {member.name}, which is outside of "
                 f"{folder}",
                 hint="copy the files that you need one by one",
             )
-    if places[0].is_symlink() or places[0].is_file():
-        places[0].unlink()  # replaced: through a link it would be written elsewhere
-    trusted: dict[str, Any] = (
-        {"filter": "fully_trusted"} if hasattr(tarfile, "fully_trusted_filter") else {}
-    )
-    archive.extract(member, folder, **trusted)
+    options: dict[str, Any] = {"set_attrs": not member.islnk()}  # a hard link shares them
+    if hasattr(tarfile, "fully_trusted_filter"):
+        options["filter"] = "fully_trusted"
+    if member.isdir():
+        _check_kind(member, path)  # an earlier entry may have put a link there
+    if member.isdir() or not os.path.lexists(path):
+        archive.extract(member, folder, **options)
+        return
+    # The old file stays until the new one is complete, and a link is not written through.
+    partial = path.with_name(f".dray-{secrets.token_hex(8)}.part")
+    renamed = copy.copy(member)
+    renamed.name = str(partial.relative_to(folder))
+    try:
+        archive.extract(renamed, folder, **options)
+        partial.replace(path)
+    finally:
+        partial.unlink(missing_ok=True)
 
 
 def _renamed(path: str, top: str, name: str) -> str:

@@ -6,7 +6,8 @@ import asyncio
 import os
 import tarfile
 import tempfile
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
+from pathlib import PurePosixPath
 from typing import IO, TYPE_CHECKING, Final
 
 from dray.cli.watching.core import Work
@@ -86,11 +87,11 @@ class Containers:
         target = TaskTarget(task.task_id, task.slot.project)
         self._known.discard(key)
         try:
+            obstacles, removals = _split_removals(work)
+            await _remove(client, target, obstacles)
             if work.copies:
                 await _copy(client, target, work.copies)
-            if work.removals:
-                removal = ("rm", "-rf", "--", *sorted(work.removals))
-                await _run(client, target, removal, "root")
+            await _remove(client, target, removals)
             self._known.add(key)
             for command, user in work.commands.items():
                 await _run(client, target, command, user)
@@ -106,6 +107,25 @@ class Containers:
         if names:
             what = names[0] if len(names) == 1 else f"{len(names)} files"
             self._say(f"{where}: {what} updated")
+
+
+def _split_removals(work: Work) -> tuple[set[str], set[str]]:
+    """Return the paths to remove before the copy, and those to remove after it.
+
+    A copy never replaces a directory with a file or the reverse, so what changed its kind on this
+    machine is removed first.
+    """
+
+    def parents(paths: Iterable[str]) -> set[str]:
+        return {str(parent) for path in paths for parent in PurePosixPath(path).parents}
+
+    obstacles = (parents(work.removals) & set(work.copies)) | (parents(work.copies) & work.removals)
+    return obstacles, work.removals - obstacles
+
+
+async def _remove(client: Client, target: TaskTarget, paths: set[str]) -> None:
+    if paths:
+        await _run(client, target, ("rm", "-rf", "--", *sorted(paths)), "root")
 
 
 async def _copy(client: Client, target: TaskTarget, files: Mapping[str, str]) -> None:

@@ -679,6 +679,8 @@ class Runtime(Protocol):
         Raises:
             NotFound: The container or the folder does not exist.
             InvalidRequest: The stream is not a tar archive. Files before the fault were unpacked.
+            FailedPrecondition: A directory would replace a file or the reverse, or the target is
+                read-only.
         """
         ...
 

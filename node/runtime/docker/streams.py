@@ -347,7 +347,8 @@ async def send_archive(
     async with client.stream(
         "PUT",
         f"/containers/{container_id}/archive",
-        query={"path": path},
+        # Without it the engine removes a directory, with all its files, for a file of that name.
+        query={"path": path, "noOverwriteDirNonDir": "true"},
         headers={"Content-Type": "application/x-tar"},
         upload=chunks,
     ) as stream:
@@ -356,6 +357,10 @@ async def send_archive(
         text = one_line(await stream.refusal())
         if stream.status == 404:
             raise _not_there(path, text)
+        if "cannot overwrite" in text:
+            raise FailedPrecondition(
+                text, hint="a copy never replaces a directory with a file, or the reverse"
+            )
         if "not a directory" in text:
             raise NotFound(text)
         if stream.status == 403 or "read-only" in text:

@@ -14,7 +14,7 @@ import tarfile
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from typing import Final
 
-from dray.errors import DeadlineExceeded, InvalidRequest, NotFound, Unavailable
+from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, NotFound, Unavailable
 from dray.images import is_meant
 from dray.model import Health, ImageOptions, PullPolicy
 from dray.names import ClusterId
@@ -517,6 +517,8 @@ def _unpack(files: dict[str, bytes | None], path: str, data: bytes) -> None:
         for entry in archive:
             name = posixpath.normpath(posixpath.join(path, entry.name))
             content = data[entry.offset_data : entry.offset_data + entry.size]
+            if name in files and (files[name] is None) != entry.isdir():
+                raise FailedPrecondition(f"cannot overwrite {name} with another kind of file")
             files[name] = None if entry.isdir() else content
 
 

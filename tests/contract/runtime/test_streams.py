@@ -12,7 +12,7 @@ from hashlib import sha256
 
 import pytest
 
-from dray.errors import InvalidRequest, NotFound
+from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import ImageOptions
 from dray.node.runtime.interface import (
     VOLUME_PATH,
@@ -237,6 +237,25 @@ async def test_archives_want_a_container_and_a_path(rig: Rig) -> None:
                     assert [chunk async for chunk in chunks]
             with pytest.raises(NotFound):
                 await runtime.write_archive(container_id, path, _chunks(data))
+
+
+async def test_a_directory_and_a_file_never_replace_each_other(rig: Rig) -> None:
+    """The engine would remove the directory with all its files."""
+
+    def directory(name: str) -> bytes:
+        entry = tarfile.TarInfo(name)
+        entry.type = tarfile.DIRTYPE
+        return entry.tobuf() + bytes(1024)
+
+    async with rig.runtime() as runtime:
+        container_id = await created(runtime, rig.request())
+        for data in (directory("data"), _tar("data/file", b"kept")):
+            await runtime.write_archive(container_id, "/root", _chunks(data))
+        for data in (_tar("data", b"new"), directory("data/file")):
+            with pytest.raises(FailedPrecondition, match="cannot overwrite"):
+                await runtime.write_archive(container_id, "/root", _chunks(data))
+        async with runtime.read_archive(container_id, "/root/data/file") as chunks:
+            assert b"kept" in b"".join([chunk async for chunk in chunks])
 
 
 async def test_what_is_no_archive_is_an_invalid_request(rig: Rig) -> None:

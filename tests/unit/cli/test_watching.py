@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dray.cli.watching.containers import Containers
+from dray.cli.watching.containers import Containers, _split_removals
 from dray.cli.watching.core import Rule, Work, rules_of, work_for
 from dray.errors import Unavailable
 from dray.views import SlotState, TaskTarget
@@ -115,3 +115,10 @@ async def test_a_container_gets_what_it_has_missed() -> None:
     assert client.taken == [(TaskTarget(task_id(1), "shop"), 1)] * 2
     updated = "web.1: test_watching.py updated"
     assert said == [updated, "web.1: the node is away", updated]
+
+
+def test_what_changed_its_kind_is_removed_before_the_copy() -> None:
+    """A directory became a file and a file a directory; other removals follow the copy."""
+    work = Work(copies={"/app/a": "a", "/app/b/new": "new", "/app/c": "c"})
+    work.removals = {"/app/a/old", "/app/b", "/app/d"}
+    assert _split_removals(work) == ({"/app/a", "/app/b"}, {"/app/a/old", "/app/d"})
