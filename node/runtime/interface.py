@@ -726,6 +726,16 @@ class Runtime(Protocol):
         """
         ...
 
+    async def volume_directory(self, name: str) -> str:
+        """Return the directory of this node in which the engine stores a volume's files.
+
+        Empty: it has none, such as a network share or a volume of another driver.
+
+        Raises:
+            NotFound: There is no such volume.
+        """
+        ...
+
     async def volume_exists(self, name: str) -> bool:
         """Return whether a volume of that name is on this node."""
         ...

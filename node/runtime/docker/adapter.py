@@ -59,7 +59,7 @@ from dray.node.runtime.docker.events import EventHub, next_within
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.load import load_image
 from dray.node.runtime.docker.pull import SILENCE_MAX_S, Puller, find_image
-from dray.node.runtime.docker.storage import open_volume, read_storage
+from dray.node.runtime.docker.storage import open_volume, read_storage, volume_directory
 from dray.node.runtime.docker.streams import open_archive, open_exec, open_logs, send_archive
 from dray.node.runtime.interface import (
     Container,
@@ -553,6 +553,10 @@ class DockerRuntime:
         except EngineRefusal as err:
             return _refused(err)
         return volume_from_list(made)
+
+    async def volume_directory(self, name: str) -> str:
+        """Return the directory in which the engine stores a volume's files; empty: it has none."""
+        return await volume_directory(self._client, name)
 
     async def volume_exists(self, name: str) -> bool:
         """Return whether a volume of that name is on this node."""

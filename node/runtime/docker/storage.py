@@ -9,15 +9,16 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Any, Final
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, NotFound, Unavailable
+from dray.model import is_in_engine
 from dray.node.runtime.docker.client import EngineClient, EngineRefusal, in_path
-from dray.node.runtime.docker.core.answers import Answer
+from dray.node.runtime.docker.core.answers import Answer, volume_from_list
 from dray.node.runtime.docker.core.create_request import Fields
 from dray.node.runtime.docker.core.errors import one_line
 from dray.node.runtime.docker.core.storage import storage_from
 from dray.node.runtime.interface import VOLUME_PATH
 from dray.views import StorageAnswer
 
-__all__ = ["open_volume", "read_storage"]
+__all__ = ["open_volume", "read_storage", "volume_directory"]
 
 TYPED_FROM: Final = (1, 42)  # the version of the API that reads the sizes of volumes alone
 IMAGE: Final = "dray/volume-access"  # an image without files, made where it is missing
@@ -63,13 +64,25 @@ async def _usage(client: EngineClient) -> dict[str, Any]:
     return found
 
 
+async def volume_directory(client: EngineClient, name: str) -> str:
+    """Return the directory of a volume's files; see `Runtime.volume_directory`."""
+    answer = await _inspect_volume(client, name)
+    volume = volume_from_list(answer)
+    return str(answer["Mountpoint"]) if is_in_engine(volume.driver, volume.options) else ""
+
+
+async def _inspect_volume(client: EngineClient, name: str) -> Answer:
+    try:
+        answer: Answer = await client.call("GET", f"/volumes/{in_path(name)}")
+    except EngineRefusal as error:
+        raise NotFound(f"there is no volume {name} on this node") from error
+    return answer
+
+
 @contextlib.asynccontextmanager
 async def open_volume(client: EngineClient, name: str) -> AsyncIterator[str]:
     """Give a container that mounts a volume and never runs; see `Runtime.open_volume`."""
-    try:
-        await client.call("GET", f"/volumes/{in_path(name)}")
-    except EngineRefusal as error:
-        raise NotFound(f"there is no volume {name} on this node") from error
+    await _inspect_volume(client, name)
     await _make_image(client)
     mount = {"Type": "volume", "Source": name, "Target": VOLUME_PATH}
     body: Fields = {

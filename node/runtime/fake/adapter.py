@@ -453,6 +453,13 @@ class FakeRuntime:
             engine.volume_options[request.name] = request.driver_opts
         return clash(_volume(engine, request.name), request)
 
+    async def volume_directory(self, name: str) -> str:
+        """Return the directory that a test has given a volume; empty: none."""
+        engine = await self._reach()
+        if name not in engine.volumes:
+            raise NotFound(f"there is no volume {name} on this node")
+        return engine.volume_directories.get(name, "")
+
     async def volume_exists(self, name: str) -> bool:
         """Return whether a volume of that name is on this node."""
         return name in (await self._reach()).volumes
