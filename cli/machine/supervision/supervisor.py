@@ -72,7 +72,7 @@ class Supervisor:
 
         Args:
             daemons: All that the machine may have, in the order of their start.
-            logs: Folder of their logs; it exists.
+            logs: Directory of their logs.
             say: Gets a line for every start and end.
             rng: Draws the jitter of the back-off.
             restart: How long to wait before a daemon is started again.
@@ -140,6 +140,11 @@ class Supervisor:
         for name in self._daemons:
             trim_log(self._log_of(name))
         return {daemon.name for daemon in self._daemons.values() if daemon.settings.exists()}
+
+    def _make_log_directory(self) -> None:
+        """Create the directory of the logs again: `dray leave` removes it with all other data."""
+        with contextlib.suppress(OSError):  # opening the log reports the cause
+            self._logs.mkdir(mode=0o700, parents=True, exist_ok=True)
 
     def _log_of(self, name: str) -> Path:
         return self._logs / f"{name}.log"
@@ -215,6 +220,7 @@ class Supervisor:
             if daemon.sockets:
                 files = await self._asked(daemon)
                 command = (*command, "--listeners", ",".join(map(str, files)))
+            await asyncio.to_thread(self._make_log_directory)
             process = await start_process(daemon.name, command, log, files)
         except FailedPrecondition as error:
             return 0.0, error.message

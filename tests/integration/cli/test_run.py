@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import random
+import shutil
 import signal
 import sys
 from collections.abc import AsyncIterator
@@ -106,6 +107,15 @@ async def test_a_daemon_starts_once_it_has_settings(machine: Machine) -> None:
         assert await machine.events(1) == ["start"]
     assert await machine.events(2) == ["start", "end"]
     assert "containers keep running" in (await lines(machine.said, 1))[-1]
+
+
+async def test_a_daemon_starts_after_the_data_directory_was_removed(machine: Machine) -> None:
+    """`dray join` after `dray leave`, which removes the logs too, under the same `dray run`."""
+    async with machine.run():
+        await lines(machine.said, 1)
+        await asyncio.to_thread(shutil.rmtree, machine.layout.data)
+        await machine.get_etcd()
+        assert await machine.events(1) == ["start"]
 
 
 async def test_a_daemon_that_ends_is_started_again(machine: Machine) -> None:
