@@ -39,6 +39,9 @@ async def connected(context: Context, *, for_task: TaskId | None = None) -> Asyn
     if settings.problem is not None:
         raise settings.problem
     saved, now_unix_s = settings.context, SystemClock().unix_s()
+    if saved is not None and renewal.is_misdated(saved, now_unix_s):
+        contexts = Contexts(config_folder(dict(settings.environment)))
+        saved = await asyncio.to_thread(contexts.fall_back, saved, now_unix_s)
     if saved is not None and saved.ends_unix_s <= now_unix_s:
         raise _ended(saved)
     files = settings.tls_files

@@ -27,6 +27,7 @@ __all__ = ["Contexts", "check_name", "config_folder"]
 _BYTES_MAX: Final = 65_536
 _NAME: Final = re.compile(r"[A-Za-z0-9:][A-Za-z0-9._:@-]{0,127}", re.ASCII)
 _FILE: Final = "context.toml"
+_PREVIOUS: Final = "previous.pem"  # the certificate before the last renewal
 
 
 def config_folder(environment: Mapping[str, str]) -> Path:
@@ -125,9 +126,26 @@ class Contexts:
 
     def renewed(self, saved: SavedContext, *, certificate: bytes, authorities: bytes) -> None:
         """Write a new certificate for the same key, so that any mix of old and new files works."""
+        with contextlib.suppress(OSError):  # a lost certificate needs no backup
+            if (old := saved.cert.read_bytes()) != certificate:
+                write_file(saved.folder / _PREVIOUS, old)
         write_file(saved.ca, authorities)
         write_file(saved.cert, certificate)
         write_file(saved.folder / _FILE, _text(saved))
+
+    def fall_back(self, saved: SavedContext, now_unix_s: float) -> SavedContext:
+        """Swap in the previous certificate if only that one is valid now; return the context."""
+        from dataclasses import replace
+
+        from dray.access.reading import is_fallback, valid_until_unix_s
+
+        with contextlib.suppress(OSError, DrayError):  # the connection reports what is wrong
+            previous, authorities = (saved.folder / _PREVIOUS).read_bytes(), saved.ca.read_bytes()
+            if is_fallback(previous, saved.cert.read_bytes(), authorities, now_unix_s):
+                restored = replace(saved, ends_unix_s=valid_until_unix_s(previous))
+                self.renewed(restored, certificate=previous, authorities=authorities)
+                return restored
+        return saved
 
     def use(self, name: str) -> None:
         """Let the commands that name no cluster go to this context's."""

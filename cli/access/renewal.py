@@ -20,10 +20,11 @@ from dray.cli.access.saved_context import SavedContext
 if TYPE_CHECKING:
     from dray.client import Client
 
-__all__ = ["begin", "is_due", "renew"]
+__all__ = ["begin", "is_due", "is_misdated", "renew"]
 
 # Of the 90 days that a certificate lasts: once a day, so that another authority reaches everybody.
 BEFORE_S: Final = 89 * 86_400.0
+_LEFT_MAX_S: Final = 91 * 86_400.0  # a certificate begins one day before it is made
 AGAIN_S: Final = 3_600.0  # after a try, successful or not; sooner if the end is near
 AGAIN_SHARE: Final = 0.1  # of the time that is left
 _MARK: Final = "renewing"  # its time is that of the last try
@@ -32,6 +33,11 @@ _MARK: Final = "renewing"  # its time is that of the last try
 def is_due(saved: SavedContext, now_unix_s: float) -> bool:
     """Return whether a context should be renewed."""
     return saved.ends_unix_s - now_unix_s <= BEFORE_S
+
+
+def is_misdated(saved: SavedContext, now_unix_s: float) -> bool:
+    """Return whether a context's certificate has expired or may not be valid yet; reads no file."""
+    return not 0 < saved.ends_unix_s - now_unix_s <= _LEFT_MAX_S
 
 
 def begin(saved: SavedContext, environment: Mapping[str, str], now_unix_s: float) -> None:

@@ -61,6 +61,6 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     backup(file, secret, Layout(), now_s)
     print(f"{file}: {bytes_text(file.stat().st_size)}", file=context.out)
     if given.keep is not None:
-        for removed in keep_backups(path, given.keep):
+        for removed in keep_backups(path, given.keep, file):
             print(f"{removed}: removed", file=context.out)
     return ExitCode.CONVERGED

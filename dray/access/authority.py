@@ -42,6 +42,7 @@ from dray.addresses import is_ip
 from dray.errors import InvalidRequest
 
 __all__ = [
+    "AUTHORITY_S",
     "CERTIFICATE_S",
     "SERVER_RENEWED_S",
     "Authority",
@@ -155,6 +156,17 @@ class Authority:
     def pem(self) -> bytes:
         """Its certificate."""
         return _pem(self.certificate)
+
+    def extended(self, now_unix_s: float) -> Authority:
+        """Return this CA with a validity that also covers the ten years from now.
+
+        It never shrinks, so a wrong clock does no harm.
+        """
+        life, key, name = life_of(self.pem), self.key.public_key(), self.certificate.subject
+        made_unix_s = min(life.made_unix_s, now_unix_s)
+        ends_unix_s = max(life.ends_unix_s, now_unix_s + AUTHORITY_S)
+        builder = _builder(name, name, key, made_unix_s, ends_unix_s - made_unix_s)
+        return Authority(_as_authority(builder, key).sign(self.key, hashes.SHA256()), self.key)
 
     def endorse(self, newer: PublicKey, now_unix_s: float) -> bytes:
         """Return a certificate (PEM) with which whoever trusts this authority trusts a newer one.

@@ -21,6 +21,7 @@ __all__ = [
     "Life",
     "authority_ids",
     "common_name",
+    "is_fallback",
     "life_of",
     "signer_id",
     "valid_until_unix_s",
@@ -51,6 +52,10 @@ class Life:
     def length_s(self) -> float:
         """How long it holds after it was made."""
         return self.ends_unix_s - self.made_unix_s
+
+    def covers(self, unix_s: float) -> bool:
+        """Return whether the certificate is valid at a time."""
+        return self.begins_unix_s <= unix_s <= self.ends_unix_s
 
 
 @functools.lru_cache(_KEPT_MAX)
@@ -123,3 +128,26 @@ def common_name(name: x509.Name) -> str:
 
     found = name.get_attributes_for_oid(NameOID.COMMON_NAME)
     return str(found[0].value) if found else ""
+
+
+def is_fallback(previous: bytes, current: bytes, authorities: bytes, now_unix_s: float) -> bool:
+    """Return whether the certificate from before the last renewal should be used again.
+
+    A renewal while the issuer's clock is wrong yields a certificate that TLS refuses after the
+    correction, and a further renewal needs a valid one.
+
+    Args:
+        previous: The certificate that was replaced, PEM.
+        current: The one in use, PEM.
+        authorities: The trusted CAs, PEM.
+        now_unix_s: Wall clock.
+    """
+    from cryptography import x509
+
+    try:
+        if life_of(current).covers(now_unix_s) or not life_of(previous).covers(now_unix_s):
+            return False
+        old, new = map(x509.load_pem_x509_certificate, (previous, current))
+        return old.subject == new.subject and signer_id(previous) in authority_ids(authorities)
+    except InvalidRequest:
+        return False

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from dataclasses import replace
 
 from dray.access.files import write_certificate
+from dray.access.reading import is_fallback
+from dray.atomic_files import write_file
 from dray.errors import FailedPrecondition
 from dray.tls import Tls, TlsFiles
 
@@ -22,6 +25,7 @@ class Certificate:
             FailedPrecondition: They do not hold a certificate with its key.
         """
         self.files = files
+        self._previous = files.key.with_name("previous.pem")  # certificate and key
         self.problem = ""
         """Why the files cannot be used, so that what they held before counts; empty: they can."""
         self._lock = threading.Lock()
@@ -45,13 +49,33 @@ class Certificate:
             return self._tls
 
     def replace(self, tls: Tls) -> None:
-        """Write another certificate into the files. Blocks on the disk.
+        """Write another certificate into the files, and keep the old one. Blocks on the disk.
 
         Raises:
             DrayError: They cannot be written; the old certificate stays.
         """
+        old = self.read()
         with self._lock:
+            write_file(self._previous, old.cert + old.key)
             write_certificate(self.files, tls)
+
+    def fall_back(self, now_unix_s: float) -> bool:
+        """Swap in the previous certificate if it is valid now and the current one is not.
+
+        Blocks on the disk. Returns whether they were swapped.
+
+        Raises:
+            DrayError: The files cannot be written.
+        """
+        current = self.read()
+        try:
+            previous = replace(self.files, cert=self._previous, key=self._previous).read()
+        except FailedPrecondition:
+            return False
+        if not is_fallback(previous.cert, current.cert, current.ca, now_unix_s):
+            return False
+        self.replace(previous)
+        return True
 
     def _looked(self) -> tuple[tuple[int, int, int], ...]:
         """Return what changes with the files: read before them, so that no change is missed."""

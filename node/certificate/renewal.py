@@ -2,12 +2,14 @@
 
 The certificate of a cluster that issues its own is renewed when a third of its life is left, by a
 call of the node's own to any scheduler, or within minutes of a change of the cluster's authorities.
-Connections that are open go on with the old one.
+Connections that are open go on with the old one. If the clocks were wrong during a renewal, the
+previous certificate is used again after their correction.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections.abc import Awaitable, Callable
 
@@ -76,33 +78,55 @@ class Renewal:
         self._log = log
         self._life: Life | None = None
         self._renew_unix_s = 0.0
-        self._is_hurried = False
+        self._hurried_at_s = math.inf  # boot time: setting the clock must not delay it
         self._failures = 0
         self._again_at_s = 0.0  # monotonic
         self._error = ""
 
     async def run(self) -> None:
         """Look after the certificate until cancelled."""
+        has_renewed = False
         while True:
             tls = await self._certificate.current()
             life = life_of(tls.cert)
-            if life != self._life:
-                self._life, self._failures, self._again_at_s, self._error = life, 0, 0.0, ""
+            if tls.server_name and await self._fall_back(life):
+                continue
+            if has_renewed or life != self._life:
+                self._life, self._failures, self._error = life, 0, ""
                 self._renew_unix_s = renew_unix_s(life, self._rng.random())
-                self._is_hurried = False
-            if not self._is_hurried and self._is_outdated(tls):
-                self._is_hurried = True
-                soon_unix_s = renew_soon_unix_s(life, self._clock.unix_s(), self._rng.random())
-                self._renew_unix_s = min(self._renew_unix_s, soon_unix_s)
-            if self._is_due(tls) and await self._renew(tls, life):
+                self._hurried_at_s = math.inf
+                # If the clock is ahead of the issuer's, every new certificate is due at once.
+                is_futile = has_renewed and self._clock.unix_s() >= self._renew_unix_s
+                pause_s = pauses_s(life)[1] if is_futile else 0.0
+                self._again_at_s = self._clock.monotonic_s() + pause_s
+            if self._hurried_at_s == math.inf and self._is_outdated(tls):
+                now_s = self._clock.boottime_s()
+                self._hurried_at_s = renew_soon_unix_s(life, now_s, self._rng.random())
+            has_renewed = self._is_due(tls) and await self._renew(tls, life)
+            if has_renewed:
                 continue
             self._faults.tell("certificate", await self._wrong(tls, life))
             await self._clock.sleep(look_every_s(life))
 
+    async def _fall_back(self, life: Life) -> bool:
+        """Use the previous certificate if only that one is valid now; return whether it is."""
+        now_unix_s = self._clock.unix_s()
+        if life.covers(now_unix_s):
+            return False
+        try:
+            has_swapped = await asyncio.to_thread(self._certificate.fall_back, now_unix_s)
+        except DrayError as error:
+            self._log.warning("previous certificate not restored", error=str(error))
+            return False
+        if has_swapped:
+            self._log.warning("previous certificate restored", reason="a clock is or was wrong")
+        return has_swapped
+
     def _is_due(self, tls: Tls) -> bool:
         """Return whether to ask for a new one; the operator's own authority is never asked."""
-        is_old = self._clock.unix_s() >= self._renew_unix_s
-        return bool(tls.server_name) and is_old and self._clock.monotonic_s() >= self._again_at_s
+        clock = self._clock
+        is_old = clock.unix_s() >= self._renew_unix_s or clock.boottime_s() >= self._hurried_at_s
+        return bool(tls.server_name) and is_old and clock.monotonic_s() >= self._again_at_s
 
     def _is_outdated(self, tls: Tls) -> bool:
         """Return whether the cluster's authorities have changed since the certificate was made."""

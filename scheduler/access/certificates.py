@@ -23,6 +23,7 @@ __all__ = ["Certificates", "opened", "resealed", "sealed"]
 
 _EVERY_S: Final = 0.25  # how soon a new token lets somebody in
 _AT_REST_S: Final = 1.0  # how soon what depends on the time is noticed
+_SET_BACK_S: Final = 60.0  # smaller corrections of the clock are ignored
 _RENEWED_AFTER: Final = 1 / 3  # of the life of a scheduler's own, at the latest
 
 
@@ -68,6 +69,7 @@ class _Own:
         certificate: The scheduler's.
         endorsements: With these, whoever trusts an older authority accepts the certificate.
         private_key: The scheduler's.
+        made_unix_s: When it was made.
         renew_unix_s: When to make another one.
     """
 
@@ -77,6 +79,7 @@ class _Own:
     certificate: bytes
     endorsements: bytes
     private_key: bytes
+    made_unix_s: float
     renew_unix_s: float
 
 
@@ -124,7 +127,9 @@ class Certificates:
         now_unix_s, own = self._now_unix_s(), self._own
         record = record or own.record
         is_other = record != own.record or in_use(record, now_unix_s) != own.in_use
-        if is_other or now_unix_s >= own.renew_unix_s:
+        # A certificate from before the clock was set back may not be valid yet.
+        is_current = own.made_unix_s - _SET_BACK_S <= now_unix_s < own.renew_unix_s
+        if is_other or not is_current:
             self._own = self._made(record)
         self._tokens = tuple(
             each.certificate for each in tokens.values() if each.token.admits(now_unix_s)
@@ -194,5 +199,6 @@ class Certificates:
             certificate,
             endorsements(authorities, now_unix_s),
             key_pem(key),
+            now_unix_s,
             now_unix_s + min(SERVER_RENEWED_S, self._life_s * _RENEWED_AFTER),
         )

@@ -48,6 +48,7 @@ from dray.scheduler.store.mirror import Mirror
 
 __all__ = ["Certificates", "Surroundings"]
 
+ENDED_KEPT_S: Final = 86_400.0  # a certificate may only look expired, to a wrong clock
 EVERY_S: Final = 0.5
 AT_ONCE: Final = 8  # orders
 ALL_WITHIN_S: Final = 20.0  # so long all proxies are waited for, if one answers
@@ -92,6 +93,7 @@ class Certificates:
         self._around = around
         self._busy: set[str] = set()
         self._account = asyncio.Lock()
+        self._ended_since_s: dict[str, float] = {}  # monotonic
 
     async def run(self) -> None:
         """Get certificates that are due, until cancelled."""
@@ -113,7 +115,8 @@ class Certificates:
         due = {
             asked: at_s
             for host, asked in wanted(snapshot).items()
-            if host not in self._busy and (at_s := due_unix_s(keys.get(host), asked)) <= now_unix_s
+            if host not in self._busy
+            and (at_s := due_unix_s(keys.get(host), asked, now_unix_s)) <= now_unix_s
         }
         return sorted(due, key=lambda asked: due[asked])[: AT_ONCE - len(self._busy)]
 
@@ -189,9 +192,14 @@ class Certificates:
         around = self._around
         async with self._account:
             known = around.mirror.snapshot.ingress_keys.get(IngressKey.AUTHORITY)
-            if known is not None:
-                return Authority.from_pem(known.public, around.sealer.open_key(known).private_key)
-            made = Authority.new(around.clock.unix_s())
+            now_unix_s = around.clock.unix_s()
+            if known is None:
+                made = Authority.new(now_unix_s)
+            else:
+                old = Authority.from_pem(known.public, around.sealer.open_key(known).private_key)
+                if known.begins_unix_s <= now_unix_s <= known.ends_unix_s:
+                    return old
+                made = old.extended(now_unix_s)  # the same key: clients keep trusting it
             pair = (made.pem, key_pem(made.key))
             await self._keep(IngressKey(IngressKey.AUTHORITY, *pair, 0, LOCAL, *life_of(made.pem)))
             return made
@@ -251,10 +259,14 @@ class Certificates:
         A failure counts until the next try would be due, also if its route goes and comes back.
         """
         now_unix_s, needed = self._around.clock.unix_s(), wanted(snapshot)
+        now_s = self._around.clock.monotonic_s()
+        before, self._ended_since_s = self._ended_since_s, {}
         for name, each in snapshot.ingress_keys.items():
             kept_until_s = max(each.ends_unix_s, each.failed_unix_s + pause_s(each.failures))
             if name[0] != "@" and name not in needed and kept_until_s < now_unix_s:
-                await self._write(Delete(ingress_key(name)))
+                since_s = self._ended_since_s[name] = before.get(name, now_s)
+                if not each.public or now_s - since_s >= ENDED_KEPT_S:
+                    await self._write(Delete(ingress_key(name)))
 
     async def _write(self, operation: Operation) -> None:
         """Write while this scheduler leads, and wait until the mirror shows it.

@@ -141,16 +141,19 @@ def backup_name(now_unix_s: float) -> str:
     return f"{datetime.datetime.fromtimestamp(now_unix_s, datetime.UTC):dray-%Y%m%dT%H%M%SZ}.backup"
 
 
-def keep_backups(folder: Path, keep: int = 7) -> tuple[Path, ...]:
+def keep_backups(folder: Path, keep: int = 7, latest: Path | None = None) -> tuple[Path, ...]:
     """Remove the oldest backups of a folder, and return them; files of other names stay.
 
     Args:
         folder: The folder.
         keep: How many newest ones stay, at least 1.
+        latest: The backup that was just made. Those with a later date are counted separately:
+            either their clock or the current one is wrong, and neither may displace the other.
     """
     assert keep >= 1, keep
     found = sorted(path for path in folder.iterdir() if _NAME.fullmatch(path.name))
-    removed = tuple(found[:-keep])
+    later = [path for path in found if latest is not None and path.name > latest.name]
+    removed = (*found[: len(found) - len(later)][:-keep], *later[:-keep])
     for path in removed:
         path.unlink(missing_ok=True)
     return removed

@@ -14,7 +14,7 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from dray.access.authority import Authority, PrivateKey, key_pem, life_of, new_key
+from dray.access.authority import AUTHORITY_S, PrivateKey, key_pem, life_of, new_key
 from dray.access.identity import Identity, IdentityKind
 from dray.access.lineage import Lineage, endorsements_of
 from dray.atomic_files import write_file
@@ -92,15 +92,18 @@ def issue_store_certificate(
         layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_file(files.key, key_pem(key))
     hosts = dict.fromkeys((address, LOOPBACK, "::1", "localhost", *_own_addresses()))
+    # It begins no later than the one before: etcd must work after a wrong clock is corrected.
+    old = _shown(layout)
+    made_unix_s = min(now_unix_s, life_of(old).made_unix_s) if old else now_unix_s
     certificate = lineage.authority.certify(
         key.public_key(),
         Identity(IdentityKind.SCHEDULER, address),
-        now_unix_s,
-        valid_s=CERTIFICATE_S,
+        made_unix_s,
+        valid_s=now_unix_s + CERTIFICATE_S - made_unix_s,
         hosts=tuple(hosts),
     )
     write_file(files.ca, lineage.pem)
-    known = certificate + lineage.endorsements + endorsements + _shown(layout)
+    known = certificate + lineage.endorsements + endorsements + old
     write_file(files.cert, certificate + endorsements_of(lineage.authority, known))
 
 
@@ -123,19 +126,17 @@ def renew_store_certificate(layout: Layout, now_unix_s: float) -> bool:
         raise FailedPrecondition(
             f"{layout.store_identity.cert} is not a certificate of this machine's etcd"
         ) from error
-    is_authority_due = _is_due(lineage.authority.pem, now_unix_s)
+    is_authority_due = _is_due(lineage.authority.pem, AUTHORITY_S, now_unix_s)
     if is_authority_due:
-        renewed = Authority.new(now_unix_s, key=lineage.authority.key)
-        lineage = dataclasses.replace(lineage, authority=renewed)
-    if not is_authority_due and not _is_due(old, now_unix_s):
+        lineage = dataclasses.replace(lineage, authority=lineage.authority.extended(now_unix_s))
+    if not is_authority_due and not _is_due(old, CERTIFICATE_S, now_unix_s):
         return False
     issue_store_certificate(layout, lineage, address, now_unix_s)
     return True
 
 
-def _is_due(certificate: bytes, now_unix_s: float) -> bool:
-    life = life_of(certificate)
-    return life.ends_unix_s - now_unix_s < life.length_s * RENEWED_AT
+def _is_due(certificate: bytes, validity_s: float, now_unix_s: float) -> bool:
+    return life_of(certificate).ends_unix_s - now_unix_s < validity_s * RENEWED_AT
 
 
 def _shown(layout: Layout) -> bytes:

@@ -163,7 +163,8 @@ def _next_free(pool: Pool, now_unix_s: float) -> str | None:
     """Return the first address after the last allocated one that is free and has rested."""
     network = _network(pool.subnet)
     base = int(network.network_address)
-    resting = (address for address, at_s in pool.resting.items() if now_unix_s < at_s + REST_S)
+    # A release in the future was dated by a wrong clock, and must not block its address until then.
+    resting = (address for address, at_s in pool.resting.items() if abs(now_unix_s - at_s) < REST_S)
     taken = {*pool.held.values(), *resting}
     # Neither the network's own address, the gateway's nor the broadcast address.
     count = min(network.num_addresses, SEARCHED_MAX) - 3

@@ -17,6 +17,7 @@ __all__ = ["OFF_MAX_S", "WAY_MAX_S", "ClockCheck"]
 
 OFF_MAX_S: Final = 2.0  # tolerated offset; NTP keeps it far below
 WAY_MAX_S: Final = 2.0  # assumed limit for the delay of a message that is not an answer
+_SET_BACK_S: Final = 60.0  # no message is this late: the scheduler's clock was corrected
 _MESSAGES_KEPT: Final = 8
 
 
@@ -42,6 +43,8 @@ class ClockCheck:
         """
         if sent_unix_s > 0:
             way_max_s = WAY_MAX_S if asked_at_s is None else at_s - asked_at_s
+            if self._heard and sent_unix_s - at_s < max(self._heard)[0] - _SET_BACK_S:
+                self._heard.clear()
             self._heard.append((sent_unix_s - at_s, way_max_s))
 
     def off_s(self, at_s: float, unix_s: float) -> float:

@@ -87,6 +87,7 @@ def outdated(
                 token_id
                 for token_id, each in snapshot.tokens.items()
                 if each.token.created_unix_s < since_unix_s
+                and each.token.expires_unix_s > now_unix_s
             )
         ),
     )

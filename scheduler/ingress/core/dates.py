@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from dray.scheduler.ingress.core.wanted import Wanted
+from dray.scheduler.ingress.core.wanted import LOCAL, Wanted
 from dray.scheduler.store.core.records import IngressKey
 
 __all__ = ["due_unix_s", "pause_s"]
@@ -29,17 +29,21 @@ def pause_s(failures: int) -> float:
     return float(min(FIRST_PAUSE_S * PAUSE_GROWTH ** min(failures - 1, 10), PAUSE_MAX_S))
 
 
-def due_unix_s(key: IngressKey | None, asked: Wanted) -> float:
+def due_unix_s(key: IngressKey | None, asked: Wanted, now_unix_s: float = math.inf) -> float:
     """Return when a certificate is to be issued, by the wall clock; infinity: it needs no other.
 
     Args:
         key: What there is; None: nothing.
         asked: What there should be.
+        now_unix_s: Wall clock; stored times after it come from a clock that was ahead.
     """
     if key is None or key.issuer != asked.issuer:
         return 0.0
     if key.problem:
-        return key.failed_unix_s + pause_s(key.failures)
+        is_misdated = key.failed_unix_s > now_unix_s + FIRST_PAUSE_S
+        return 0.0 if is_misdated else key.failed_unix_s + pause_s(key.failures)
+    if key.issuer == LOCAL and key.begins_unix_s > now_unix_s:  # other issuers have their own clock
+        return 0.0
     if asked.project:
         return math.inf  # another secret has another name
     return key.begins_unix_s + RENEWED_AFTER * (key.ends_unix_s - key.begins_unix_s)

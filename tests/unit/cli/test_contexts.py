@@ -159,7 +159,7 @@ def test_a_key_is_for_its_owner_alone(home: dict[str, str]) -> None:
     assert sorted(path.name for path in saved.folder.parent.iterdir()) == ["one", "two"]
     contexts.renewed(dataclasses.replace(saved, role="admin"), certificate=b"n", authorities=b"m")
     assert (saved.cert.read_bytes(), contexts.read("one").role) == (b"n", "admin")
-    assert len(list(saved.folder.iterdir())) == 4
+    assert len(list(saved.folder.iterdir())) == 5  # with the previous certificate
 
 
 def test_a_cluster_that_has_moved_is_asked_where_it_is(

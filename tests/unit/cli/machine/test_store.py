@@ -14,7 +14,7 @@ import pytest
 import yaml
 from cryptography import x509
 
-from dray.access.authority import Authority
+from dray.access.authority import Authority, life_of
 from dray.access.lineage import Lineage
 from dray.atomic_files import write_file
 from dray.cli.access.passphrase import passphrase
@@ -305,6 +305,23 @@ def test_only_the_newest_backups_stay(tmp_path):
     assert keep_backups(tmp_path) == ()
     left = {path.name for path in tmp_path.iterdir()}
     assert left == {*names[2:], "dray-mine.backup", f"{names[0]}.copy"}
+
+
+def test_a_wrong_clock_removes_no_good_backup(tmp_path):
+    """A backup with a date in the future does not displace the new one, nor the reverse."""
+    older, new, future = (tmp_path / backup_name(NOW_S + s) for s in (-60.0, 0.0, YEAR_S))
+    for path in (older, new, future):
+        path.touch()
+    assert keep_backups(tmp_path, 1, new) == (older,)
+
+
+def test_a_start_under_a_wrong_clock_leaves_valid_certificates(layout):
+    """Both that of etcd and that of its CA are renewed, and still cover the right time."""
+    issue_store_certificate(layout, read_store_authority(layout), ADDRESS, NOW_S)
+    assert renew_store_certificate(layout, NOW_S + 20 * YEAR_S)
+    for path in (layout.store_identity.cert, layout.store_identity.ca):
+        assert life_of(path.read_bytes()).covers(NOW_S)
+    assert not renew_store_certificate(layout, NOW_S + 20 * YEAR_S)
 
 
 def test_what_broke_off_is_removed_later(tmp_path):

@@ -204,3 +204,25 @@ async def test_it_renews_soon_after_the_authorities_have_changed(node):
             await node.later(300.0)
         assert (cluster.asked, node.reconnected) == (2, 1)
         assert (await node.certificate.current()).ca == cluster.authority.pem
+
+
+async def test_a_renewal_under_a_wrong_clock_is_undone(node):
+    """On a manager, node and issuer share a clock; their certificate begins in the future."""
+    right_s = node.clock.unix_s()
+    async with node.running():
+        await node.later(70 * DAY_S)
+        assert node.cluster.asked == 1
+        node.clock.set_unix(right_s)
+        await node.later(0.0)
+        assert life_of((await node.certificate.current()).cert).covers(right_s)
+        await node.later(64 * DAY_S)
+        assert node.cluster.asked == 2
+
+
+async def test_a_clock_that_is_ahead_of_the_issuers_causes_one_renewal(node):
+    """Each new certificate looks old to such a node."""
+    node.cluster.clock = ManualClock(unix_s=node.clock.unix_s() + 1.0)
+    async with node.running():
+        await node.later(70 * DAY_S)
+        await node.later(0.0)
+        assert node.cluster.asked == 1

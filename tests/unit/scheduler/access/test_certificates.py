@@ -34,3 +34,16 @@ def test_a_scheduler_renews_its_own(life_s: float, renewed_s: float) -> None:
         made.follow(record, {})
         assert (made.serving().cert != first) is is_new
         assert made.calling().cert == made.serving().cert
+
+
+@pytest.mark.parametrize("error_days", [70, 4_000, -70, -4_000])
+def test_its_certificate_is_valid_once_the_clock_is_corrected(error_days: int) -> None:
+    """The one that it made while the clock was wrong is replaced at once."""
+    now_s = BEGAN_S
+    sealer = Sealer(b"s" * KEY_BYTES, secrets.token_bytes)
+    record = AuthorityRecord((sealed(Authority.new(now_s), sealer, now_s),), ())
+    made = Certificates(SchedulerId(an_id(1)), sealer, lambda: now_s, record)
+    for time_s in (BEGAN_S + error_days * 86_400.0, BEGAN_S + 40.0):
+        now_s = time_s
+        made.follow(record, {})
+    assert life_of(made.serving().cert).covers(now_s)

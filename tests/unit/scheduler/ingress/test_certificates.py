@@ -19,10 +19,10 @@ from dray.scheduler.ingress.certificates import Certificates, Surroundings
 from dray.scheduler.ingress.core.wanted import Wanted
 from dray.scheduler.ingress.dns_records import DnsRecords
 from dray.scheduler.ingress.pem import Pair, signed_pair
-from dray.scheduler.store.core.codec import decode_as
-from dray.scheduler.store.core.keys import LEADER, Kind, prefix_of
+from dray.scheduler.store.core.codec import decode_as, encode
+from dray.scheduler.store.core.keys import LEADER, Kind, ingress_key, prefix_of
 from dray.scheduler.store.core.records import IngressKey
-from dray.scheduler.store.interface import Committed, Compare, CompareField, Conflict, Txn
+from dray.scheduler.store.interface import Committed, Compare, CompareField, Conflict, Put, Txn
 from dray.scheduler.store.memory import MemoryData, MemoryStore
 from tests.unit.scheduler.ingress.test_wanted import ROUTES, with_routes
 
@@ -140,3 +140,26 @@ async def test_an_account_is_registered_with_one_key_whatever_fails(
     await asyncio.wait({running})
     assert len(keys) >= 2
     assert len(set(keys)) == 1
+
+
+async def test_what_was_dated_by_a_wrong_clock_is_redone() -> None:
+    """A certificate and its CA become valid, a failure is retried, and nothing is deleted."""
+    clock = ManualClock()
+    store = MemoryStore(MemoryData(clock.monotonic_s))
+    mirror: Any = Stored(store)
+    right_s = clock.unix_s()
+    unused = IngressKey("old.example.com", b"pem", begins_unix_s=0.0, ends_unix_s=right_s + 60.0)
+    await store.commit(Txn((), (Put(ingress_key(unused.name), encode(unused)),)))
+    await mirror.wait_revision(0)
+
+    running = asyncio.create_task(Certificates(_around(store, mirror, clock)).run())
+    for time_s in (right_s + 70 * 86_400.0, right_s):
+        clock.set_unix(time_s)
+        await clock.advance(4.0)
+    running.cancel()
+    await asyncio.wait({running})
+    keys = mirror.snapshot.ingress_keys
+    assert keys["shop.internal"].begins_unix_s < right_s
+    assert keys[IngressKey.AUTHORITY].begins_unix_s < right_s
+    assert keys["own.example.com"].failed_unix_s <= clock.unix_s()
+    assert keys[unused.name] == unused

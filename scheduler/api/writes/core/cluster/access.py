@@ -67,7 +67,7 @@ def add_token(
     ttl_s: float | None,
     uses_max: int | None,
 ) -> Draft:
-    """Let somebody join with a token; those that have ended are forgotten.
+    """Let somebody join with a token; used ones are forgotten, expired ones at the limit.
 
     Args:
         snapshot: What is stored.
@@ -99,6 +99,8 @@ def add_token(
         raise FailedPrecondition(
             f"there are {_TOKENS_MAX} tokens already", hint="`dray token ls`, `dray token rm`"
         )
+    if len(snapshot.tokens) < _TOKENS_MAX:  # they may only look expired, to a wrong clock
+        ended = [key for key in ended if snapshot.tokens[key].token.uses_left == 0]
     made = dataclasses.replace(
         token, created_unix_s=now, expires_unix_s=now + ttl_s, uses_left=uses_max
     )
@@ -145,9 +147,14 @@ def certified(snapshot: Snapshot, name: str, now_unix_s: float) -> Txn:
     if user is None:
         return Txn((), ())
     key = user_key(name)
+    # A user who was added while the clock was ahead would have no valid certificate until then.
+    valid_from_unix_s = min(user.valid_from_unix_s, now_unix_s)
+    user = dataclasses.replace(
+        user, certified_unix_s=now_unix_s, valid_from_unix_s=valid_from_unix_s
+    )
     return Txn(
         (Compare(key, CompareField.MOD_REVISION, snapshot.mod_revisions[key]),),
-        (Put(key, encode(dataclasses.replace(user, certified_unix_s=now_unix_s))),),
+        (Put(key, encode(user)),),
     )
 
 
