@@ -98,6 +98,110 @@ REFUSED_REASON_PROTOCOL: RefusedReason.ValueType  # 10
 Global___RefusedReason: _TypeAlias = RefusedReason  # noqa: Y015
 
 @_typing.final
+class CompareGenerationsRequest(_message.Message):
+    """The caller's side of the comparison."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.bytes
+    """Its cluster."""
+    generation: _builtins.int
+    """Generation of the cluster in its etcd."""
+    address: _builtins.str
+    """Its address, "HOST:PORT"."""
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.bytes = ...,
+        generation: _builtins.int = ...,
+        address: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_id", b"cluster_id", "generation", b"generation"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CompareGenerationsRequest: _TypeAlias = CompareGenerationsRequest  # noqa: Y015
+
+@_typing.final
+class CompareGenerationsResponse(_message.Message):
+    """The other side of the comparison."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GENERATION_FIELD_NUMBER: _builtins.int
+    generation: _builtins.int
+    """Generation of the cluster in its etcd."""
+    def __init__(
+        self,
+        *,
+        generation: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CompareGenerationsResponse: _TypeAlias = CompareGenerationsResponse  # noqa: Y015
+
+@_typing.final
+class CheckIdentityRequest(_message.Message):
+    """A host that is about to run as a node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    BOOT_ID_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.bytes
+    """Its cluster."""
+    node_id: _builtins.bytes
+    """The node id on its disk."""
+    boot_id: _builtins.str
+    """Its kernel's boot id."""
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.bytes = ...,
+        node_id: _builtins.bytes = ...,
+        boot_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot_id", b"boot_id", "cluster_id", b"cluster_id", "node_id", b"node_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckIdentityRequest: _TypeAlias = CheckIdentityRequest  # noqa: Y015
+
+@_typing.final
+class CheckIdentityResponse(_message.Message):
+    """Whether the caller is a copy."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORIGINAL_ADDRESS_FIELD_NUMBER: _builtins.int
+    original_address: _builtins.str
+    """IP address of another host that is connected under this node id and answers. Empty: none."""
+    def __init__(
+        self,
+        *,
+        original_address: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["original_address", b"original_address"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckIdentityResponse: _TypeAlias = CheckIdentityResponse  # noqa: Y015
+
+@_typing.final
 class SessionRequest(_message.Message):
     """One message from the node."""
 

@@ -50,6 +50,11 @@ class NodeServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_node__pb2.GetContentRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_node__pb2.GetContentResponse.FromString,
                 _registered_method=True)
+        self.CheckIdentity = channel.unary_unary(
+                '/dray.api.v1.NodeService/CheckIdentity',
+                request_serializer=dray_dot_api_dot_v1_dot_node__pb2.CheckIdentityRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_node__pb2.CheckIdentityResponse.FromString,
+                _registered_method=True)
         self.CopyImage = channel.unary_stream(
                 '/dray.api.v1.NodeService/CopyImage',
                 request_serializer=dray_dot_api_dot_v1_dot_node__pb2.CopyImageRequest.SerializeToString,
@@ -85,6 +90,14 @@ class NodeServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CheckIdentity(self, request, context):
+        """Asks whether another host runs under the caller's node id, as after a disk was cloned
+        (wire_minor 8). Only the leader answers; other schedulers return UNAVAILABLE.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CopyImage(self, request, context):
         """Returns the image of one of the node's tasks from another node, when its registry does not
         give it. NOT_FOUND: no node has it that the task's project may copy it from.
@@ -110,6 +123,11 @@ def add_NodeServiceServicer_to_server(servicer, server):
                     servicer.GetContent,
                     request_deserializer=dray_dot_api_dot_v1_dot_node__pb2.GetContentRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_node__pb2.GetContentResponse.SerializeToString,
+            ),
+            'CheckIdentity': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckIdentity,
+                    request_deserializer=dray_dot_api_dot_v1_dot_node__pb2.CheckIdentityRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_node__pb2.CheckIdentityResponse.SerializeToString,
             ),
             'CopyImage': grpc.unary_stream_rpc_method_handler(
                     servicer.CopyImage,
@@ -210,6 +228,33 @@ class NodeService(object):
             _registered_method=True)
 
     @staticmethod
+    def CheckIdentity(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.NodeService/CheckIdentity',
+            dray_dot_api_dot_v1_dot_node__pb2.CheckIdentityRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_node__pb2.CheckIdentityResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def CopyImage(request,
             target,
             options=(),
@@ -226,6 +271,83 @@ class NodeService(object):
             '/dray.api.v1.NodeService/CopyImage',
             dray_dot_api_dot_v1_dot_node__pb2.CopyImageRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_node__pb2.CopyImageResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+
+class ManagerServiceStub(object):
+    """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8).
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.CompareGenerations = channel.unary_unary(
+                '/dray.api.v1.ManagerService/CompareGenerations',
+                request_serializer=dray_dot_api_dot_v1_dot_node__pb2.CompareGenerationsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_node__pb2.CompareGenerationsResponse.FromString,
+                _registered_method=True)
+
+
+class ManagerServiceServicer(object):
+    """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8).
+    """
+
+    def CompareGenerations(self, request, context):
+        """Exchanges generations with a manager that is not in the caller's etcd. The one with the lower
+        generation was left behind by a recovery or a restore, and stops.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_ManagerServiceServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'CompareGenerations': grpc.unary_unary_rpc_method_handler(
+                    servicer.CompareGenerations,
+                    request_deserializer=dray_dot_api_dot_v1_dot_node__pb2.CompareGenerationsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_node__pb2.CompareGenerationsResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'dray.api.v1.ManagerService', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('dray.api.v1.ManagerService', rpc_method_handlers)
+
+
+ # This class is part of an EXPERIMENTAL API.
+class ManagerService(object):
+    """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8).
+    """
+
+    @staticmethod
+    def CompareGenerations(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ManagerService/CompareGenerations',
+            dray_dot_api_dot_v1_dot_node__pb2.CompareGenerationsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_node__pb2.CompareGenerationsResponse.FromString,
             options,
             channel_credentials,
             insecure,

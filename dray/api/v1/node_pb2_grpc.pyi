@@ -62,6 +62,10 @@ class NodeServiceStub:
     """Returns the content of a config or secret, or the credentials of a registry, that the node's
     assignment refers to. Refused (PERMISSION_DENIED) when no task of the node uses it.
     """
+    CheckIdentity: _grpc.UnaryUnaryMultiCallable[_node_pb2.CheckIdentityRequest, _node_pb2.CheckIdentityResponse]
+    """Asks whether another host runs under the caller's node id, as after a disk was cloned
+    (wire_minor 8). Only the leader answers; other schedulers return UNAVAILABLE.
+    """
     CopyImage: _grpc.UnaryStreamMultiCallable[_node_pb2.CopyImageRequest, _node_pb2.CopyImageResponse]
     """Returns the image of one of the node's tasks from another node, when its registry does not
     give it. NOT_FOUND: no node has it that the task's project may copy it from.
@@ -82,6 +86,10 @@ class NodeServiceAsyncStub(NodeServiceStub):
     GetContent: _aio.UnaryUnaryMultiCallable[_node_pb2.GetContentRequest, _node_pb2.GetContentResponse]  # type: ignore[assignment]
     """Returns the content of a config or secret, or the credentials of a registry, that the node's
     assignment refers to. Refused (PERMISSION_DENIED) when no task of the node uses it.
+    """
+    CheckIdentity: _aio.UnaryUnaryMultiCallable[_node_pb2.CheckIdentityRequest, _node_pb2.CheckIdentityResponse]  # type: ignore[assignment]
+    """Asks whether another host runs under the caller's node id, as after a disk was cloned
+    (wire_minor 8). Only the leader answers; other schedulers return UNAVAILABLE.
     """
     CopyImage: _aio.UnaryStreamMultiCallable[_node_pb2.CopyImageRequest, _node_pb2.CopyImageResponse]  # type: ignore[assignment]
     """Returns the image of one of the node's tasks from another node, when its registry does not
@@ -121,6 +129,16 @@ class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
     @_abc_1.abstractmethod
+    def CheckIdentity(
+        self,
+        request: _node_pb2.CheckIdentityRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_node_pb2.CheckIdentityResponse, _abc.Awaitable[_node_pb2.CheckIdentityResponse]]:
+        """Asks whether another host runs under the caller's node id, as after a disk was cloned
+        (wire_minor 8). Only the leader answers; other schedulers return UNAVAILABLE.
+        """
+
+    @_abc_1.abstractmethod
     def CopyImage(
         self,
         request: _node_pb2.CopyImageRequest,
@@ -131,3 +149,40 @@ class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
         """
 
 def add_NodeServiceServicer_to_server(servicer: NodeServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
+
+class ManagerServiceStub:
+    """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8)."""
+
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> ManagerServiceAsyncStub: ...
+    CompareGenerations: _grpc.UnaryUnaryMultiCallable[_node_pb2.CompareGenerationsRequest, _node_pb2.CompareGenerationsResponse]
+    """Exchanges generations with a manager that is not in the caller's etcd. The one with the lower
+    generation was left behind by a recovery or a restore, and stops.
+    """
+
+@_typing.type_check_only
+class ManagerServiceAsyncStub(ManagerServiceStub):
+    """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8)."""
+
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    CompareGenerations: _aio.UnaryUnaryMultiCallable[_node_pb2.CompareGenerationsRequest, _node_pb2.CompareGenerationsResponse]  # type: ignore[assignment]
+    """Exchanges generations with a manager that is not in the caller's etcd. The one with the lower
+    generation was left behind by a recovery or a restore, and stops.
+    """
+
+class ManagerServiceServicer(metaclass=_abc_1.ABCMeta):
+    """Served by schedulers with a managed etcd, for other schedulers (wire_minor 8)."""
+
+    @_abc_1.abstractmethod
+    def CompareGenerations(
+        self,
+        request: _node_pb2.CompareGenerationsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_node_pb2.CompareGenerationsResponse, _abc.Awaitable[_node_pb2.CompareGenerationsResponse]]:
+        """Exchanges generations with a manager that is not in the caller's etcd. The one with the lower
+        generation was left behind by a recovery or a restore, and stops.
+        """
+
+def add_ManagerServiceServicer_to_server(servicer: ManagerServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
