@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, TypeAlias
+from urllib.parse import unquote
 
 import grpc
 
@@ -54,6 +55,7 @@ from dray.scheduler.nodes.relays import RELAY_OPENS_WITHIN_S, Relays
 from dray.scheduler.nodes.roles import keep_roles
 from dray.scheduler.nodes.streams import Link, NodeStreams
 from dray.scheduler.planning.catch import attempted
+from dray.scheduler.store.core.keys import removed_node_key
 from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Conflict, Store, Txn
@@ -231,6 +233,11 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         if streams is None:
             await self._write(context, self._not_leader(), None)
             return
+        node = hello.node
+        if original := await streams.find_original(node.node_id, node.boot_id, _host_of(context)):
+            text = f"this host is a copy of {node.name}, which runs at {original}"
+            await self._write(context, m.Refused(m.RefusedReason.CLONE, text, 30.0), None)
+            return
         async with self._admissions:
             opened = await self._opened(hello, streams)
         if not isinstance(opened, Link):
@@ -240,6 +247,20 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             await self._carry(context, opened, streams)
         finally:
             streams.closed(opened)
+
+    async def CheckIdentity(self, request: Any, context: Any) -> node_pb2.CheckIdentityResponse:
+        """Tell a starting host whether another one runs under its node id."""
+        try:
+            if request.cluster_id != id_bytes(self._snapshot().cluster.cluster_id):
+                raise PermissionDenied("this scheduler serves another cluster")
+            node_id = NodeId(id_text(request.node_id))
+            self._check_caller(context, node_id)
+            streams = self._current_streams()
+        except DrayError as error:
+            await context.abort(grpc.StatusCode(_status(error)), str(error))
+            raise
+        original = await streams.find_original(node_id, request.boot_id, _host_of(context))
+        return node_pb2.CheckIdentityResponse(original_address=original)
 
     async def _elected(self, hello: m.Hello) -> NodeStreams | None:
         """Let a node wait for the next leader; return this scheduler's streams if it is the one.
@@ -325,6 +346,10 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         self, hello: m.Hello, streams: NodeStreams
     ) -> Registration | m.Refused | m.NotLeader:
         """Return a node's entry, registering it if needed, or the refusal."""
+        try:
+            was_removed = await self._was_removed(hello)
+        except DrayError:
+            return m.NotLeader()  # the store is away: the node tries again
         for _ in range(REGISTER_TRIES_MAX):
             snapshot = self._snapshot()
             refused = refusal(hello, snapshot.cluster, streams.epoch, self._identity.version)
@@ -335,6 +360,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                 now_unix_s,
                 taken=self._taken,
                 has_authority=self._has_authority,
+                was_removed=was_removed,
             )
             is_gone = isinstance(found, m.Refused) and found.reason is m.RefusedReason.REMOVED
             if is_gone and snapshot.revision < streams.epoch.create_revision:
@@ -353,6 +379,14 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             except DrayError:
                 return m.NotLeader()  # the store is away: the node tries again
         return m.NotLeader()
+
+    async def _was_removed(self, hello: m.Hello) -> bool:
+        """Return whether the removal of a node from an earlier generation is on record."""
+        snapshot, node_id = self._snapshot(), hello.node.node_id
+        if node_id in snapshot.nodes or not 0 < hello.generation < snapshot.cluster.generation:
+            return False
+        item = (await self._store.get(removed_node_key(node_id))).item
+        return item is not None and item.value == node_id.encode()
 
     async def _register(self, txn: Txn) -> bool:
         """Write an entry, and wait for the mirror; return False after a conflict."""
@@ -551,6 +585,11 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             await context.abort(grpc.StatusCode(_status(error)), str(error))
         else:
             await relay.serve(context)
+
+
+def _host_of(context: Any) -> str:
+    """Return the IP address that a call comes from; gRPC writes "ipv4:HOST:PORT"."""
+    return unquote(context.peer()).partition(":")[2].rpartition(":")[0].strip("[]")
 
 
 def _receive(streams: NodeStreams, link: Link, request: Any) -> None:

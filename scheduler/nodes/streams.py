@@ -27,6 +27,7 @@ from dray.node_messages import (
     IngressConfig,
     NodeConfig,
     OpenRelay,
+    Ping,
     Rejoin,
     RemoveOrphans,
     RemoveVolumes,
@@ -60,6 +61,7 @@ __all__ = ["CHANGES_KEPT_MAX", "Link", "NodeStreams"]
 TICK_SHARE: Final = 4.0  # pause between ticks, in durations of one: thousands of nodes take longer
 TICK_MAX_S: Final = 0.3
 CALM_S: Final = 1.0  # pause while every node is ready; a removed one is told that late at most
+ORIGINAL_TIMEOUT_S: Final = 3.0  # for a node to show that it runs; below the timeout of a Hello
 UNREAD_LENGTH_MAX: Final = 200  # characters of the error of an unreadable report
 CHANGES_KEPT_MAX: Final = 20_000  # changes of condition that no round has taken yet
 
@@ -72,6 +74,7 @@ class Link:
         self.stream = stream
         self.config: NodeConfig | None = None
         self.ingress: IngressConfig | None = None
+        self.activity = asyncio.Event()  # set by each message of the node, and by the stream's end
         self._outbox = Outbox()
         self._news = asyncio.Event()
         self._last: Down | None = None
@@ -190,8 +193,39 @@ class NodeStreams:
         self._handle(Opened(link.stream, hello, welcome, push, self._clock.unix_s()))
         return link
 
+    async def find_original(self, node_id: NodeId, boot_id: str, address: str) -> str:
+        """Return the address of another host that runs as a node, and note the caller as its copy.
+
+        A stream from another boot may be left over from before a power cut, so it must answer.
+
+        Args:
+            node_id: The node id that the caller claims.
+            boot_id: The caller's boot id.
+            address: Where it calls from, for the fault's message.
+
+        Returns:
+            The original's IP address; empty: no other host runs as this node.
+        """
+        link, info = self._link(node_id), self.observations.info(node_id)
+        if link is None or info is None or not boot_id or info.boot_id in ("", boot_id):
+            return ""
+        link.activity.clear()
+        link.put(Ping(0))  # the pings of `Sessions` count from 1
+        await first_of(link.activity.wait(), self._clock.sleep(ORIGINAL_TIMEOUT_S))
+        if not link.activity.is_set() or self._link(node_id) is not link:
+            return ""
+        message = (
+            f"a copy of this node's disk was started at {address}, and runs no tasks: run "
+            "`dray leave` there, then `dray join`"
+        )
+        self.observations.note_clone(node_id, message, self._clock.unix_s())
+        self._log.warning("copy of a node refused", node=info.name, address=address)
+        self._changed.set()
+        return info.advertise_address
+
     def receive(self, link: Link, message: Up) -> None:
         """Handle a message of a node."""
+        link.activity.set()
         node_id = self._sessions.node_of(link.stream)
         if isinstance(message, GrantRequest) and node_id is not None:
             self.granting.ask(node_id, link, message)
@@ -209,6 +243,7 @@ class NodeStreams:
     def closed(self, link: Link) -> None:
         """Note that a stream has ended; repeating it is harmless."""
         link.end()
+        link.activity.set()
         if self._links.pop(link.stream, None) is not None:
             self._handle(Closed(link.stream))
 

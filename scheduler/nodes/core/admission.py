@@ -112,6 +112,7 @@ def registration(
     *,
     taken: Collection[int] = frozenset(),
     has_authority: bool = False,
+    was_removed: bool = False,
 ) -> Registration | Refused:
     """Return a node's entry in the registry, or a new one if the node asks to be registered.
 
@@ -124,6 +125,8 @@ def registration(
         taken: Positions of subnets that other nodes are about to get. Without them nodes that join
             at the same time would all try the first free one, and all but one would try again.
         has_authority: The cluster issues the certificates of its machines.
+        was_removed: Its removal is on record. Otherwise a node of an earlier generation may only be
+            missing from a restored backup.
     """
     info = hello.node
     record = snapshot.nodes.get(info.node_id)
@@ -138,7 +141,7 @@ def registration(
     again = (
         "`dray join ADDRESS --token …` makes it" if has_authority else "empty its data folder for"
     )
-    if not hello.is_new and hello.generation == snapshot.cluster.generation:
+    if not hello.is_new and (was_removed or hello.generation == snapshot.cluster.generation):
         return Refused(
             RefusedReason.REMOVED,
             f"{info.name} ({info.node_id}) was removed from this cluster, and stops what it "

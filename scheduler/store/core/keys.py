@@ -7,6 +7,7 @@ bind mount, say) never makes another key. Numbers that are listed in order have 
 from __future__ import annotations
 
 import enum
+import zlib
 from dataclasses import dataclass
 from typing import Final
 from urllib.parse import quote, unquote
@@ -44,6 +45,7 @@ __all__ = [
     "pending_key",
     "prefix_of",
     "project_key",
+    "removed_node_key",
     "request_key",
     "revision_key",
     "rollout_key",
@@ -75,6 +77,7 @@ SEALING: Final = ROOT + "sealing"
 NUMBER_MAX: Final = 9_999_999_999  # ten digits: a revision a second lasts for 300 years
 EVENT_SLOT_MAX: Final = 99_999  # five digits: the ring of events has 10,000 by default
 
+_REMOVED_SLOTS: Final = 65_536
 _DIGITS: Final = 10
 _EVENT_DIGITS: Final = 5
 _MADE_OF: Final = "-._~:@+="  # kept as they are beside letters and digits; etcd takes any byte
@@ -237,6 +240,14 @@ def node_key(node_id: NodeId) -> str:
 def node_name_key(name: str) -> str:
     """Return the key that maps a node's name to its id."""
     return _join(Kind.NODE_NAME, (name,))
+
+
+def removed_node_key(node_id: NodeId) -> str:
+    """Return the key that holds the id of a removed node, as ASCII; it is in no snapshot.
+
+    Ids share a fixed number of slots, which bounds their growth: a later removal may replace one.
+    """
+    return f"{ROOT}removed-nodes/{zlib.crc32(node_id.encode()) % _REMOVED_SLOTS:05d}"
 
 
 def subnet_key(number: int) -> str:

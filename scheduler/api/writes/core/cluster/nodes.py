@@ -27,6 +27,7 @@ from dray.scheduler.store.core.keys import (
     node_key,
     node_name_key,
     node_verdict_key,
+    removed_node_key,
     subnet_key,
 )
 from dray.scheduler.store.core.records import KeyringRecord, NodeVerdict
@@ -142,6 +143,8 @@ def remove_node(
         Delete(same.key),
         Put(node_verdict_key(record.node_id), encode(verdict)),
     ]
+    if snapshot.cluster.generation > 1:  # the node may have missed the recovery or restore
+        operations.append(Put(removed_node_key(record.node_id), record.node_id.encode()))
     if snapshot.node_names.get(record.name) == record.node_id:
         operations.append(Delete(node_name_key(record.name)))
     operations += [
