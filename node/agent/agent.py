@@ -54,6 +54,7 @@ from dray.node.agent.singletons import NoGuard, SingletonGuard, Singletons
 from dray.node.agent.sleeping import Sleeping
 from dray.node.agent.tasks.contents import ContentFiles
 from dray.node.agent.tasks.docker_sockets import DockerSockets
+from dray.node.agent.tasks.engine_outage import EngineOutage
 from dray.node.agent.tasks.platforms import Platforms, read_emulated
 from dray.node.agent.tasks.task_runner import TaskRunner
 from dray.node.agent.tasks.task_steps import Steps
@@ -152,6 +153,7 @@ class Agent:
             self._keep_output,
         )
         self.singletons = Singletons(self.tasks, parts.guard, self.work, parts.clock, parts.log)
+        self._outage = EngineOutage(self.tasks, parts.runtime, parts.clock, self._wake)
         self._specs_ahead: dict[tuple[ServiceKey, int], TaskSpecEntry] = {}
         self._runners: dict[TaskId, TaskRunner] = {}
         self._group: asyncio.TaskGroup | None = None
@@ -187,6 +189,8 @@ class Agent:
             self.cluster_id = self.assigned.assignment.cluster_id
             self.tasks.set_rules(self.assigned)
         self.tasks.load(found.states, found.orphans, boot_id)
+        if self._is_reboot:
+            self._outage.note_reboot()
         await self.singletons.load()
         for problem in disk.take_problems():
             self._parts.log.warning("unreadable file set aside", error=problem)
@@ -399,6 +403,8 @@ class Agent:
             may_return: It may start again at once, so clients without another endpoint wait for it.
         """
         self._ended[container_id] = may_return
+        if may_return:  # of the others only the exit code tells whether they have failed
+            self._outage.note_exit(container_id)
         self._publish()
 
     # ---- running ---------------------------------------------------------------------------------
@@ -413,6 +419,7 @@ class Agent:
         async with asyncio.TaskGroup() as group:
             group.create_task(self.tasks.run(), name="store tasks")
             group.create_task(self.singletons.run(), name="singletons")
+            group.create_task(self._outage.run(), name="engine outage")
             stored = group.create_task(self._publish_stored(), name="stored endpoints")
             await self._adopt()
             stored.cancel()
@@ -501,6 +508,8 @@ class Agent:
                 self._add_unknown(state)
             else:
                 self.tasks.put(state)
+            if state.state is AttemptState.RUNNING:
+                self._outage.clear(state.container_id)
             if state.address and state.container_id:
                 await self._parts.network.adopt(task_id, state.address, state.address6)
         self._is_reboot = False
@@ -567,6 +576,7 @@ class Agent:
                 await self._check_all()
             elif event.kind is RuntimeEventKind.STARTED and event.container_id in self._ended:
                 del self._ended[event.container_id]  # somebody ran `docker restart`
+                self._outage.clear(event.container_id)
                 self.tasks.changed.send()
                 if event.identity is not None:
                     self._wake(event.identity.task_id)  # its next container is not needed
@@ -601,6 +611,7 @@ class Agent:
         if started_again := self._ended.keys() & running.keys():  # by `docker restart`
             for container_id in started_again:
                 del self._ended[container_id]
+                self._outage.clear(container_id)
             self.tasks.changed.send()
         others = await self._parts.runtime.containers(self.cluster_id, but=self._unchanged(running))
         for container in self._ours(others):

@@ -38,7 +38,8 @@ from dray.node.runtime.interface import EngineInfo, Runtime
 __all__ = ["LATE_S", "MEASURE_EVERY_S", "MachineMonitor"]
 
 MEASURE_EVERY_S: Final = 5.0
-ENGINE_EVERY_S: Final = 10.0
+ENGINE_EVERY_S: Final = 5.0
+PING_TIMEOUT_S: Final = 5.0  # a ping takes no lock of the engine: only a hung one is so slow
 DESCRIBED_EVERY_S: Final = 30.0  # the engine starts other programs to describe itself
 GPUS_EVERY_S: Final = 300.0  # a GPU that has failed disappears from the list
 LATE_EVERY_S: Final = 1.0
@@ -196,8 +197,7 @@ class MachineMonitor:
         try:
             self.engine = await self._runtime.info()
         except (Unavailable, DeadlineExceeded) as error:
-            text = f"the Docker Engine does not answer ({error.message}); containers keep running"
-            self._faults.tell("engine", {FaultKind.DOCKER_AWAY: text})
+            self._report_engine_away(error.message)
             return
         missing = ", ".join(self.engine.unlimited)
         if missing and self._log is not None and (before is None or before != self.engine):
@@ -229,7 +229,7 @@ class MachineMonitor:
         described_at_s = -math.inf
         while True:
             now_s = self._clock.monotonic_s()
-            if now_s - described_at_s >= DESCRIBED_EVERY_S or not await self._has_engine():
+            if await self._ping_engine() and now_s - described_at_s >= DESCRIBED_EVERY_S:
                 await self.look_at_engine()
                 described_at_s = now_s
             is_away = any(fault.kind is FaultKind.DOCKER_AWAY for fault in self._faults.all())
@@ -237,13 +237,22 @@ class MachineMonitor:
                 described_at_s = -math.inf
             await self._clock.sleep(1.0 if is_away else ENGINE_EVERY_S)
 
-    async def _has_engine(self) -> bool:
-        """Return whether the engine answers."""
+    async def _ping_engine(self) -> bool:
+        """Return whether the engine responds; report a fault if it does not."""
         try:
-            await self._runtime.ping()
-        except (Unavailable, DeadlineExceeded):
-            return False
-        return True
+            async with asyncio.timeout(PING_TIMEOUT_S):
+                await self._runtime.ping()
+        except TimeoutError:
+            self._report_engine_away(f"no response within {PING_TIMEOUT_S:g} s")
+        except (Unavailable, DeadlineExceeded) as error:
+            self._report_engine_away(error.message)
+        else:
+            return True
+        return False
+
+    def _report_engine_away(self, cause: str) -> None:
+        text = f"the Docker Engine does not answer ({cause}); containers keep running"
+        self._faults.tell("engine", {FaultKind.DOCKER_AWAY: text})
 
     async def _watch_lateness(self) -> None:
         clear_at_s = 0.0

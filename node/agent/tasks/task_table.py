@@ -19,7 +19,7 @@ from types import MappingProxyType
 from dray.clock import Clock
 from dray.errors import DrayError
 from dray.log import Logger
-from dray.model import AttemptReport, AttemptState, RestartPolicy, ServiceKey
+from dray.model import AttemptReport, AttemptState, Health, RestartPolicy, ServiceKey
 from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.task import (
@@ -33,7 +33,7 @@ from dray.node.agent.core.task import (
 )
 from dray.node.agent.disk.disk_format import pack_task, pack_tasks
 
-__all__ = ["Signal", "TaskTable"]
+__all__ = ["Correction", "Signal", "TaskTable"]
 
 _WRITE_DEBOUNCE_S = 0.01
 _WRITE_RETRY_S = 1.0  # after a failed write
@@ -65,6 +65,14 @@ class Signal:
             finally:
                 self._waiting.discard(future)
         return self.number
+
+
+@dataclass(frozen=True, slots=True)
+class Correction:
+    """The health and reason to report for a running task whose container is known to be dead."""
+
+    health: Health
+    reason: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +112,8 @@ class TaskTable:
         self._entries: dict[TaskId, _Entry] = {}
         self._stored: dict[TaskId, _Entry] = {}
         self._held: dict[TaskId, _Held] = {}
+        self.corrections: Mapping[str, Correction] = {}
+        """By container id; set by `correct`."""
         self._persisted: dict[TaskId, AttemptReport] = {}
         self._persisted_number = -1
         self._writing = asyncio.Lock()
@@ -174,6 +184,12 @@ class TaskTable:
         if state.state is AttemptState.PENDING and state.reason != reason:
             self._states[task_id] = replace(state, reason=reason[:REASON_LENGTH_MAX])
             self.changed.send()
+
+    def correct(self, corrections: Mapping[str, Correction]) -> None:
+        """Replace the corrections of reports, by container id. They are never stored."""
+        if corrections != self.corrections:
+            self.corrections = dict(corrections)
+            self._tell()
 
     def hold(self, state: TaskState) -> None:
         """Tell the leader nothing new of a task whose attempt has ended, until `tell_end`."""
@@ -307,6 +323,9 @@ class TaskTable:
     def _report(self, task_id: TaskId, entry: _Entry) -> AttemptReport:
         """Return what the leader is told of a task: never more than is on the disk."""
         held, state = self._held.get(task_id), entry.state
+        correction = self.corrections.get(state.container_id)
+        if correction is not None and state.state is AttemptState.RUNNING:
+            return replace(entry.report, health=correction.health, reason=correction.reason)
         if held is None or state.is_done or not state.is_wanted:
             return entry.report
         told = held.report

@@ -1,0 +1,97 @@
+"""Reports containers that are known to have exited while the Docker Engine does not respond.
+
+Only the engine can end an attempt, because only it knows the exit code. Without this module a task
+would be reported as running for as long as the engine hangs, and the leader would not move it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Set
+from typing import Final
+
+from dray.clock import Clock
+from dray.errors import DrayError
+from dray.model import AttemptState, Health
+from dray.names import TaskId
+from dray.node.agent.core.task import ContainerStopped
+from dray.node.agent.tasks.task_table import Correction, Signal, TaskTable
+from dray.node.runtime.interface import Runtime
+
+__all__ = ["EngineOutage"]
+
+CHECK_INTERVAL_S: Final = 2.0  # a healthy engine reports an exit within tenths of a second
+PING_TIMEOUT_S: Final = 2.0
+_EXITED: Final = Correction(
+    Health.UNHEALTHY, "its process has exited, and the Docker Engine does not respond"
+)
+# Not UNHEALTHY: the reboot of a node is no failure of an update.
+_REBOOTED: Final = Correction(
+    Health.STARTING, "the node has rebooted; waiting for the Docker Engine"
+)
+
+
+class EngineOutage:
+    """Corrects the reports of tasks whose container has exited unknown to the engine."""
+
+    def __init__(
+        self, tasks: TaskTable, runtime: Runtime, clock: Clock, wake: Callable[[TaskId], None]
+    ) -> None:
+        """Watch nothing yet; `wake` makes a task's runner read its state again."""
+        self._tasks = tasks
+        self._runtime = runtime
+        self._clock = clock
+        self._wake = wake
+        self._suspects: dict[str, Correction] = {}  # by container id
+        self._added = Signal()
+
+    def note_exit(self, container_id: str) -> None:
+        """Note that the kernel has reported the exit of a container's process."""
+        self._suspects[container_id] = _EXITED
+        self._added.send()
+
+    def note_reboot(self) -> None:
+        """Note that none of the stored containers runs, which is reported at once."""
+        states = self._tasks.states.values()
+        self._suspects = {state.container_id: _REBOOTED for state in states if state.container_id}
+        self._tasks.correct(self._suspects)
+        self._added.send()
+
+    def clear(self, container_id: str) -> None:
+        """Note that the engine has confirmed that a container runs."""
+        if container_id in self._suspects:
+            self._keep_only(self._suspects.keys() - {container_id})
+
+    async def run(self) -> None:
+        """Check the suspects until cancelled."""
+        while True:
+            if not self._suspects:
+                await self._added.wait(self._added.number)
+            await self._clock.sleep(CHECK_INTERVAL_S)
+            states = self._tasks.states.values()
+            self._keep_only({state.container_id for state in states if not state.is_ended})
+            if self._suspects and not await self._is_engine_responding():
+                self._tasks.correct(self._suspects)
+                self._finish_stops()
+
+    def _keep_only(self, container_ids: Set[str]) -> None:
+        """Forget all other suspects, and their corrections."""
+        self._suspects = {key: self._suspects[key] for key in self._suspects.keys() & container_ids}
+        corrected = self._tasks.corrections.keys() & container_ids
+        self._tasks.correct({key: self._suspects[key] for key in corrected})
+
+    def _finish_stops(self) -> None:
+        """End the tasks that were told to stop, so that a singleton can start elsewhere."""
+        for state in tuple(self._tasks.states.values()):
+            is_ordered = state.state is AttemptState.STOPPING and not state.is_wanted
+            if is_ordered and state.container_id in self._suspects:
+                self._tasks.apply(state.task_id, ContainerStopped())
+                self._wake(state.task_id)
+
+    async def _is_engine_responding(self) -> bool:
+        try:
+            async with asyncio.timeout(PING_TIMEOUT_S):
+                await self._runtime.ping()
+        except (DrayError, TimeoutError):
+            return False
+        return True

@@ -1,0 +1,64 @@
+"""What a node reports of dead containers while its Docker Engine does not respond."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from dray.model import AttemptState, Health
+from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.tasks import engine_outage
+from tests.node_agent import a_task
+from tests.unit.node.agent.test_agent import FakeRig
+
+
+@pytest.fixture
+def rig(tmp_path, monkeypatch):
+    """Return a node that checks its engine without a pause."""
+    monkeypatch.setattr(engine_outage, "CHECK_INTERVAL_S", 0.01)
+    return FakeRig(tmp_path / "node")
+
+
+async def crash_under_hung_engine(rig):
+    """Start a task, hang the engine, and let the kernel report the exit of the task's process."""
+    await rig.assign(a_task(1))
+    container_id = (await rig.reached(AttemptState.RUNNING)).container_id
+    rig.engine.fall_silent()
+    rig.agent.process_ended(container_id, may_return=True)
+    return await rig.reason()
+
+
+async def test_an_exit_is_reported_and_the_task_restarts_with_the_engine(rig):
+    """The task is unhealthy until the engine is back; its next attempt is reported as usual."""
+    async with rig.daemon():
+        report = await crash_under_hung_engine(rig)
+        assert (report.state, report.health) == (AttemptState.RUNNING, Health.UNHEALTHY)
+        assert "exited" in report.reason
+        rig.engine.end(report.container_id, 137)
+        rig.engine.come_back()
+        assert (await rig.reached(AttemptState.RUNNING, attempt=2)).health is Health.NONE
+
+
+async def test_a_dead_task_stops_without_the_engine(rig):
+    """The leader learns of its end, so a singleton can start on another node."""
+    async with rig.daemon():
+        await crash_under_hung_engine(rig)
+        await rig.assign(a_task(1, stop=True))
+        assert not (await rig.reached(AttemptState.STOPPED)).next_attempt_unix_s
+
+
+async def test_after_a_reboot_no_stored_task_is_reported_as_serving(rig, monkeypatch):
+    """An engine that does not start with its node leaves the stored state unconfirmed."""
+    async with rig.daemon():
+        await rig.assign(a_task(1))
+        await rig.reached(AttemptState.RUNNING)
+    rig.engine.reboot()
+    rig.engine.go_away()
+    monkeypatch.setattr(Disk, "boot_id", lambda _: "another boot")
+    async with rig.daemon() as agent, asyncio.timeout(rig.wait_s):
+        await agent.tasks.persisted.wait(0)
+        assert rig.report().health is Health.STARTING
+        rig.engine.come_back()
+        await rig.assign(a_task(1))
+        assert (await rig.reached(AttemptState.RUNNING, attempt=2)).health is Health.NONE
