@@ -170,6 +170,7 @@ class FakeEngine:
         volumes: Driver of every volume, by name.
         volume_labels: Labels of every volume that was created by `ensure_volume`, by name.
         volume_options: The options of its driver.
+        volume_directories: The real directory of each volume that a test has given one.
         volume_files: Files that were copied into volumes, by the volumes' names.
         opened: Files of the volumes that are open for copies, by the ids of their containers.
         networks: Names of its networks.
@@ -198,6 +199,7 @@ class FakeEngine:
         self.volumes: dict[str, str] = {}
         self.volume_labels: dict[str, StringMap] = {}
         self.volume_options: dict[str, StringMap] = {}
+        self.volume_directories: dict[str, str] = {}
         self.volume_files: dict[str, Files] = {}
         self.opened: dict[str, Files] = {}
         self.networks = {"none", "host", "bridge"}
