@@ -322,7 +322,7 @@ class State:
         if report.state is not AttemptState.PULLING:
             return None
         pulls = self.memory.pulls.get(node_id, ())
-        pull = next((each for each in pulls if each.reference == image), None)
+        pull = next((each for each in pulls if image in (each.reference, _tag(each))), None)
         return pull if pull and (pull.done_bytes or not report.reason) else None
 
     def _condition_text(self, node_id: NodeId, observation: NodeObservation | None) -> str:
@@ -661,12 +661,17 @@ def _left_bytes(pull: PullProgress) -> float:
     return pull.total_bytes - pull.done_bytes if pull.total_bytes else math.inf
 
 
+def _tag(pull: PullProgress) -> str:
+    """Return the image of a pull without the digest that it is pinned to."""
+    return pull.reference.partition("@")[0]
+
+
 def _pull_text(pull: PullProgress) -> str:
     """Return the progress of a pull: "pulling nginx:1.29: 120 of 480 MB"."""
     done, total = (round(size / _MB) for size in (pull.done_bytes, pull.total_bytes))
     if total:
-        return f"pulling {pull.reference}: {done} of {total} MB"
-    return f"pulling {pull.reference}: {done} MB" if done else f"pulling {pull.reference}"
+        return f"pulling {_tag(pull)}: {done} of {total} MB"
+    return f"pulling {_tag(pull)}: {done} MB" if done else f"pulling {_tag(pull)}"
 
 
 def _counts(states: Iterable[SlotState]) -> tuple[SlotStateCount, ...]:

@@ -86,6 +86,7 @@ def run_of(record: ServiceRecord, run: JobRun, now_unix_s: float) -> ServiceReco
                 volume_loss=spec.dray.volume_loss,
                 run=run,
             ),
+            image_pin=spec.image_pin,
         ),
         ServiceRevision(1),
         now_unix_s,
