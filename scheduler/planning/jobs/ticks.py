@@ -50,7 +50,9 @@ class Ticks:
     ends_run: bool = False
 
 
-def next_step(clockwork: Clockwork, known: Ticks, now_unix_s: float, *, is_busy: bool) -> Ticks:
+def next_step(
+    clockwork: Clockwork, known: Ticks, now_unix_s: float, *, is_busy: bool, obstacle: str = ""
+) -> Ticks:
     """Return what is decided now. Nothing else is decided until that was stored.
 
     Args:
@@ -58,6 +60,7 @@ def next_step(clockwork: Clockwork, known: Ticks, now_unix_s: float, *, is_busy:
         known: What was decided before.
         now_unix_s: The leader's wall clock.
         is_busy: A run is under way, or it is not known that it is not.
+        obstacle: Why that run makes no progress; empty: it does, or that is unknown.
     """
     ticks = replace(known, run_unix_s=0.0, ends_run=False)
     if ticks.until_unix_s > now_unix_s + AHEAD_MAX_S:
@@ -68,7 +71,7 @@ def next_step(clockwork: Clockwork, known: Ticks, now_unix_s: float, *, is_busy:
         if clockwork.missed is MissedTicks.SKIP and now_unix_s - due > LATE_S:
             ticks = replace(ticks, skipped_unix_s=due, skipped_reason=_MISSED)
         elif is_busy and clockwork.overlap is Overlap.SKIP:
-            ticks = replace(ticks, skipped_unix_s=due, skipped_reason=_BUSY)
+            ticks = replace(ticks, skipped_unix_s=due, skipped_reason=obstacle or _BUSY)
         else:
             ticks = replace(ticks, waits_unix_s=due)
     if not ticks.waits_unix_s:

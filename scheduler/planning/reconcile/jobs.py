@@ -17,6 +17,7 @@ from dray.model import (
     ONLY_BY_HAND,
     JobRun,
     NodeCondition,
+    Overlap,
     ServiceKey,
     ServiceRecord,
     SlotKey,
@@ -35,6 +36,7 @@ from dray.scheduler.planning.reconcile.actions import (
 )
 from dray.scheduler.planning.reconcile.global_slots import homes_of
 from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.run_progress import is_outdated, progress_of
 from dray.scheduler.planning.reconcile.services import ServicePlan, plan_service, subject_of
 from dray.scheduler.planning.reconcile.slots import end_all
 from dray.scheduler.store.core.records import CronVerdict, JobVerdict, RunVerdict
@@ -46,6 +48,7 @@ SETTLED_S: Final = 600.0  # after its election a leader's machine has the right 
 STOPPED_EXIT_CODE: Final = 143  # as of a process that ends by SIGTERM
 _NODES_MAX: Final = 100  # that are remembered to have a run's output
 _REPLACED: Final = "replaced by the next run"
+_CORRECTED: Final = "it made no progress, and the job has changed"
 _REMOVED: Final = "its job was removed"
 
 
@@ -89,14 +92,7 @@ def _plan_ticks(
         return
     else:
         known = stored
-    runs = situation.runs_of(key)
-    clockwork = Clockwork(schedule, dray.overlap, dray.missed)
-    ticks = next_step(clockwork, _known(known, runs, now_unix_s), now_unix_s, is_busy=bool(runs))
-    if ticks.run_unix_s:
-        run = JobRun(key.service, free_number(situation.snapshot, key), ticks.run_unix_s)
-        plan.verdicts.append(RunPut(run_of(record, run, now_unix_s), "scheduled"))
-    if ticks.ends_run:
-        plan.verdicts += _replaced(runs)
+    ticks = _decide(situation, record, schedule, known, plan)
     verdict = CronVerdict(
         key,
         ticks.until_unix_s,
@@ -110,6 +106,42 @@ def _plan_ticks(
     following = schedule.after(max(now_unix_s, verdict.tick_unix_s))
     if following is not None:
         situation.wake_at(following)
+
+
+def _decide(
+    situation: Situation,
+    record: ServiceRecord,
+    schedule: Schedule,
+    known: CronVerdict,
+    plan: ServicePlan,
+) -> Ticks:
+    """Return what becomes of the due ticks, and plan the runs that they start and end."""
+    key, dray, now_unix_s = known.service, record.spec.dray, situation.now_unix_s
+    runs = situation.runs_of(key)
+    before = _known(known, runs, now_unix_s)
+    progress = [progress_of(situation, each, _slots(situation, each)) for each in runs]
+    suspects = [
+        (each, state)
+        for each, state in zip(runs, progress, strict=True)
+        if is_outdated(each, record) and (state.obstacle or state.retried_unix_s)
+    ]
+    # A tick is not skipped for runs that it may replace: it waits until they fail again.
+    is_awaited = bool(suspects) and len(suspects) == len(runs) and dray.overlap is Overlap.SKIP
+    clockwork = Clockwork(schedule, Overlap.WAIT if is_awaited else dray.overlap, dray.missed)
+    obstacle = next((state.obstacle for state in progress if state.obstacle), "")
+    ticks = next_step(clockwork, before, now_unix_s, is_busy=bool(runs), obstacle=obstacle)
+    if ticks.waits_unix_s:
+        plan.verdicts += [
+            _stop(each, _CORRECTED)
+            for each, state in suspects
+            if state.obstacle or state.retried_unix_s >= ticks.waits_unix_s
+        ]
+    if ticks.run_unix_s:
+        run = JobRun(key.service, free_number(situation.snapshot, key), ticks.run_unix_s)
+        plan.verdicts.append(RunPut(run_of(record, run, now_unix_s), "scheduled"))
+    if ticks.ends_run:
+        plan.verdicts += _replaced(runs)
+    return ticks
 
 
 def _applied_unix_s(record: ServiceRecord, now_unix_s: float) -> float:
@@ -147,8 +179,15 @@ def _replaced(runs: Iterable[ServiceRecord]) -> Iterator[VerdictChange]:
         run = record.spec.dray.run
         assert run is not None
         if run.due_unix_s and not run.stopped:
-            dray = replace(record.spec.dray, run=replace(run, stopped=_REPLACED))
-            yield RunPut(replace(record, spec=replace(record.spec, dray=dray)), _REPLACED)
+            yield _stop(record, _REPLACED)
+
+
+def _stop(record: ServiceRecord, reason: str) -> RunPut:
+    """Return the change that ends a run early."""
+    run = record.spec.dray.run
+    assert run is not None
+    dray = replace(record.spec.dray, run=replace(run, stopped=reason))
+    return RunPut(replace(record, spec=replace(record.spec, dray=dray)), reason)
 
 
 # ---- runs
@@ -162,7 +201,7 @@ def plan_run(situation: Situation, key: ServiceKey, record: ServiceRecord) -> Se
     is_orphan = ServiceKey(key.project, run.job) not in situation.snapshot.services
     why = _REMOVED if is_orphan else run.stopped
     verdicts = situation.snapshot.job_verdicts
-    slots = [SlotKey(key.project, key.service, each) for each in _slots(situation, key, record)]
+    slots = [SlotKey(key.project, key.service, each) for each in _slots(situation, record)]
     left = [slot for slot in slots if slot not in verdicts]
     if left and why:
         plan.begins = []
@@ -181,8 +220,9 @@ def plan_run(situation: Situation, key: ServiceKey, record: ServiceRecord) -> Se
     return plan
 
 
-def _slots(situation: Situation, key: ServiceKey, record: ServiceRecord) -> Iterable[int]:
+def _slots(situation: Situation, record: ServiceRecord) -> Iterable[int]:
     if record.spec.mode.kind in GLOBAL_KINDS:
+        key = ServiceKey(record.project, record.spec.name)
         return sorted(homes_of(situation, record, situation.held.get(key, {})))
     return range(1, record.spec.mode.replicas + 1)
 
