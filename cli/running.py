@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.screen.status_line import StatusLine
@@ -15,11 +16,13 @@ if TYPE_CHECKING:
 
     from dray.cli.context import Context
     from dray.client import Client
+    from dray.names import TaskId
     from dray.views import Run
 
 __all__ = ["FollowedRun"]
 
 AGAIN_S: Final = 1.0  # after the stream of lines broke
+STALL_S: Final = 5.0  # without a line, after which the stream is not waited for any more
 _WAITS: Final = frozenset({SlotState.PENDING, SlotState.STARTING})
 
 
@@ -37,6 +40,8 @@ class FollowedRun:
             stream: LinePrinter(has_prefix=False, has_time=False, is_color=False)
             for stream in LogStream
         }
+        self._shown_ns: dict[tuple[TaskId, int], int] = {}  # time of each attempt's last line
+        self._has_lines = asyncio.Event()
         self.is_silent = True
         """Whether it has written nothing yet."""
 
@@ -49,6 +54,7 @@ class FollowedRun:
         showing = asyncio.create_task(self._follow(), name="output of the run")
         try:
             await self._watch()
+            await self._catch_up()
         finally:
             showing.cancel()
             await asyncio.wait({showing})
@@ -61,6 +67,19 @@ class FollowedRun:
                         self._context.warn(notice.message)
         except DrayError as error:  # how it ended matters more
             self._context.warn(f"the last lines may be missing: {error}")
+
+    async def _catch_up(self) -> None:
+        """Wait until the stream has brought the last lines: the node keeps only the end of them."""
+        query = LogQuery(self._project, (self._name,), tail=1)
+        with contextlib.suppress(DrayError, TimeoutError):  # the caller asks for the rest
+            last = [line async for reply in self._client.stream_logs(query) for line in reply.lines]
+            while not self.is_silent and not all(map(self._has_shown, last)):
+                self._has_lines.clear()
+                async with asyncio.timeout(STALL_S):
+                    await self._has_lines.wait()
+
+    def _has_shown(self, line: LogLine) -> bool:
+        return self._shown_ns.get((line.task_id, line.attempt), 0) >= line.unix_ns
 
     async def until_running(self) -> bool:
         """Wait until its container runs; return False if the run is over before that."""
@@ -103,6 +122,8 @@ class FollowedRun:
     def _show(self, lines: Iterable[LogLine]) -> None:
         for line in lines:
             self._read_to.note((line,))
+            self._shown_ns[line.task_id, line.attempt] = line.unix_ns
+            self._has_lines.set()
             self.is_silent = False
             file = self._context.err if line.stream is LogStream.STDERR else self._context.out
             file.write(self._printers[line.stream or LogStream.STDOUT].text(line))

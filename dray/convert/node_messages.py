@@ -6,15 +6,33 @@ A message that this version does not know is read as None: a newer peer sent it.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, get_args
 
 from dray.api.v1 import node_pb2
-from dray.convert.codec import Oneof, from_bytes, register, to_bytes
+from dray.convert.codec import Oneof, from_bytes, from_proto, parse, register, to_bytes
+from dray.convert.fields import LIST_ITEMS_MAX
 from dray.node_messages import Down, Up
+from dray.views import LogLine, LogLines
 
-__all__ = ["DOWN", "UP", "from_bytes", "to_bytes"]
+__all__ = ["DOWN", "UP", "from_bytes", "log_lines_from_bytes", "log_lines_to_bytes", "to_bytes"]
 
 register(node_pb2.DESCRIPTOR)
 
 UP: Final = Oneof[Up, node_pb2.SessionRequest](node_pb2.SessionRequest, get_args(Up))
 DOWN: Final = Oneof[Down, node_pb2.SessionResponse](node_pb2.SessionResponse, get_args(Down))
+
+
+def log_lines_to_bytes(lines: Sequence[LogLine]) -> bytes:
+    """Serialise more lines than one message may have, for a file; protobuf joins the parts."""
+    starts = range(0, len(lines), LIST_ITEMS_MAX)
+    return b"".join(to_bytes(LogLines(tuple(lines[at : at + LIST_ITEMS_MAX]))) for at in starts)
+
+
+def log_lines_from_bytes(data: bytes) -> list[LogLine]:
+    """Parse what `log_lines_to_bytes` wrote.
+
+    Raises:
+        InvalidRequest: The data is damaged.
+    """
+    return [from_proto(line, LogLine) for line in parse(data, node_pb2.LogLines).lines]

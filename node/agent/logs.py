@@ -18,7 +18,7 @@ from typing import Final
 from dray.clock import Clock
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import SlotKey
-from dray.names import ClusterId, TaskId, is_run_of
+from dray.names import ClusterId, TaskId, is_run_of, job_of_run
 from dray.node.agent.disk.outputs import KeptOutput, Outputs
 from dray.node.agent.tasks.task_table import Signal, TaskTable
 from dray.node.runtime.interface import LogChunk, LogStream, Runtime
@@ -33,6 +33,8 @@ SOURCES_MAX: Final = 1_024  # containers of one query
 QUEUE_LINES_MAX: Final = 1_000  # of all containers, waiting for the reader
 RETRY_S: Final = 0.5
 READ_OUT_WITHIN_S: Final = 10.0  # how long an ended container stays for readers of its logs
+RUN_IDLE_S: Final = 30.0  # that of a run stays until its readers have made no progress for so long
+RUN_READ_OUT_MAX_S: Final = 600.0  # but no longer than this
 _NANOSECONDS: Final = 1_000_000_000
 _STREAMS: Final = {LogStream.STDOUT: LineStream.STDOUT, LogStream.STDERR: LineStream.STDERR}
 
@@ -78,25 +80,49 @@ class Followed:
     def __init__(self) -> None:
         """Start without readers."""
         self.within_s = READ_OUT_WITHIN_S
+        self.run_idle_s = RUN_IDLE_S
         self._readers: Counter[str] = Counter()
+        self._run_lines: dict[str, int] = {}  # lines read so far, of containers of runs
         self._changed = Signal()
 
     @contextlib.contextmanager
-    def reading(self, container_id: str) -> Iterator[None]:
+    def reading(self, container_id: str, *, is_run: bool = False) -> Iterator[None]:
         """Count a reader of a container while the block runs."""
         self._readers[container_id] += 1
+        if is_run:
+            self._run_lines.setdefault(container_id, 0)
         try:
             yield
         finally:
             self._readers[container_id] -= 1
             if not self._readers[container_id]:
                 del self._readers[container_id]
+                self._run_lines.pop(container_id, None)
             self._changed.send()
 
+    def count_line(self, container_id: str) -> None:
+        """Record that a reader has made progress."""
+        if container_id in self._run_lines:
+            self._run_lines[container_id] += 1
+
     async def read_out(self, container_id: str) -> None:
-        """Wait until an ended container has no readers, for at most `within_s`."""
+        """Wait until an ended container has no readers, for at most `within_s`.
+
+        The output of a run is its result, so its readers are waited for while they make progress.
+        """
+        if container_id not in self._run_lines:
+            await self._wait_for_readers(container_id, self.within_s)
+            return
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self.within_s):
+            async with asyncio.timeout(RUN_READ_OUT_MAX_S):
+                seen = -1
+                while (lines := self._run_lines.get(container_id, seen)) != seen:
+                    seen = lines
+                    await self._wait_for_readers(container_id, self.run_idle_s)
+
+    async def _wait_for_readers(self, container_id: str, timeout_s: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
                 while container_id in self._readers:
                     await self._changed.wait(self._changed.number)
 
@@ -129,6 +155,7 @@ class LogReader:
             (each.task_id, each.attempt): (each.unix_ns, each.lines) for each in query.read_to
         }
         self._following: dict[str, asyncio.Task[None]] = {}
+        self._holds = contextlib.ExitStack()  # keeps containers until they are followed
         self._tail = None if query.tail is None else min(query.tail, TAIL_MAX)
         since, until = query.since_unix_s, query.until_unix_s
         self._since_ns = None if since is None else int(since * _NANOSECONDS) - 1
@@ -140,13 +167,22 @@ class LogReader:
         Raises:
             Unavailable: The engine is unreachable, and the query does not follow.
         """
-        async with contextlib.aclosing(self._merged(await self._sources())) as merged:
-            async for item in merged:
-                yield item
-        if self._query.follow:
-            async with contextlib.aclosing(self._followed()) as followed:
-                async for item in followed:
+        sources = await self._sources()
+        with self._holds:
+            for source in sources:
+                if job_of_run(source.slot.service):
+                    self._holds.enter_context(self._reading(source))
+            async with contextlib.aclosing(self._merged(sources)) as merged:
+                async for item in merged:
                     yield item
+            if self._query.follow:
+                async with contextlib.aclosing(self._followed()) as followed:
+                    async for item in followed:
+                        yield item
+
+    def _reading(self, source: _Source) -> contextlib.AbstractContextManager[None]:
+        is_run = bool(job_of_run(source.slot.service))
+        return self._followed_containers.reading(source.container_id, is_run=is_run)
 
     async def _sources(self) -> tuple[_Source, ...]:
         """Return the containers that the query covers, including those of earlier attempts."""
@@ -242,6 +278,7 @@ class LogReader:
 
     def _note(self, source: _Source, chunk: LogChunk) -> None:
         """Record how far a container was read."""
+        self._followed_containers.count_line(source.container_id)
         at_ns, count = self._read_to.get(source.container_id, (0, 0))
         if chunk.unix_ns > at_ns:
             self._read_to[source.container_id] = (chunk.unix_ns, 1)
@@ -290,10 +327,11 @@ class LogReader:
                     self._follow(source, queue), name=f"follow {container_id}"
                 )
                 await asyncio.sleep(0)  # the reader is counted now, so the container stays
+            self._holds.close()
 
     async def _follow(self, source: _Source, queue: asyncio.Queue[LogLine | LogNotice]) -> None:
         """Put a container's new lines into the queue until it ends."""
-        with self._followed_containers.reading(source.container_id):
+        with self._reading(source):
             while True:
                 try:
                     await self._read_on(source, queue)

@@ -14,13 +14,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from dray.convert.node_messages import from_bytes, to_bytes
+from dray.convert.node_messages import log_lines_from_bytes, log_lines_to_bytes
 from dray.errors import DrayError
 from dray.model import SlotKey
 from dray.names import TaskId, is_id, job_of_run
 from dray.node.agent.disk.atomic_files import make_folder, read_file, write_file
 from dray.node.runtime.interface import LogChunk, LogQuery, LogStream, Runtime
-from dray.views import LogLine, LogLines
+from dray.views import LogLine
 from dray.views import LogStream as LineStream
 
 __all__ = ["KEPT_BYTES_MAX", "KEPT_OF_JOB_MAX", "KeptOutput", "Outputs"]
@@ -32,6 +32,9 @@ ALL_MAX: Final = 5_000  # containers of all jobs, also of projects that are gone
 LINES_MAX: Final = 20_000  # of one container
 LINE_BYTES: Final = 40  # of a line without its text
 READ_WITHIN_S: Final = 10.0
+TRUNCATED: Final = (
+    b"dray: earlier output is missing: the last 20,000 lines or 1 MiB of a job are kept"
+)
 _STREAMS: Final = {LogStream.STDOUT: LineStream.STDOUT, LogStream.STDERR: LineStream.STDERR}
 _BACK: Final = {line: chunk for chunk, line in _STREAMS.items()}
 
@@ -62,19 +65,23 @@ class Outputs:
         The container goes in any case. While the engine is away it stays, and this is called again.
         """
         lines: deque[LogLine] = deque()
-        size_bytes = 0
+        size_bytes, is_truncated = len(TRUNCATED) + LINE_BYTES, False
         with contextlib.suppress(TimeoutError, DrayError):  # what came is kept
             async with (
                 asyncio.timeout(READ_WITHIN_S),
-                self._runtime.logs(container_id, LogQuery(tail_lines=LINES_MAX)) as chunks,
+                self._runtime.logs(container_id, LogQuery(tail_lines=LINES_MAX + 1)) as chunks,
             ):
                 async for each in chunks:
                     stream = _STREAMS[each.stream]
                     line = LogLine(task_id, None, 0, each.unix_ns, stream, each.data, each.partial)
                     lines.append(line)
                     size_bytes += len(each.data) + LINE_BYTES
-                    while size_bytes > KEPT_BYTES_MAX:
+                    while size_bytes > KEPT_BYTES_MAX or len(lines) > LINES_MAX:
                         size_bytes -= len(lines.popleft().line) + LINE_BYTES
+                        is_truncated = True
+        if is_truncated:  # a reader that has come past the gap does not get this line
+            unix_ns = lines[0].unix_ns - 1
+            lines.appendleft(LogLine(task_id, None, 0, unix_ns, LineStream.STDERR, TRUNCATED))
         if lines:
             parts = (slot.project, slot.service, str(slot.slot), str(attempt), task_id)
             await asyncio.to_thread(self._write, "~".join(parts), tuple(lines))
@@ -92,7 +99,7 @@ class Outputs:
     def _read(self, kept: KeptOutput, query: LogQuery) -> list[LogLine]:
         lines: Iterable[LogLine] = ()
         with contextlib.suppress(DrayError):  # a broken file has no lines
-            lines = from_bytes(read_file(kept.path) or b"", LogLines).lines
+            lines = log_lines_from_bytes(read_file(kept.path) or b"")
         if query.tail_lines is not None:
             lines = deque(lines, query.tail_lines)
         since, until = query.since_unix_ns, query.until_unix_ns
@@ -105,7 +112,7 @@ class Outputs:
     def _write(self, name: str, lines: tuple[LogLine, ...]) -> None:
         with contextlib.suppress(DrayError):  # a full disk: the task's end matters more
             make_folder(self._folder)
-            write_file(self._folder / name, to_bytes(LogLines(lines)))
+            write_file(self._folder / name, log_lines_to_bytes(lines))
         self._drop_oldest()
 
     def _drop_oldest(self) -> None:

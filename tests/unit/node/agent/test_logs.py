@@ -312,3 +312,38 @@ async def test_outputs_hold_nothing_up(rig: Talking, monkeypatch: pytest.MonkeyP
         monkeypatch.setattr(agent.outputs, "_runtime", SimpleNamespace(logs=broken))
         await agent.outputs.keep(SlotKey("shop", "test", 1), task_id(9), 1, container_id)
         assert len(await agent.outputs.found()) == 3
+
+
+@pytest.mark.parametrize("count", [12_000, 20_001])
+async def test_many_lines_of_a_job_are_kept(rig: Talking, count: int) -> None:
+    """More than one message may have; a reader is told when the first ones are missing."""
+    async with rig.daemon() as agent:
+        await rig.assign(a_task(1))
+        container_id = (await rig.reached(S.RUNNING)).container_id
+        rig.say(container_id, *(b"%d" % number for number in range(count)))
+        await agent.outputs.keep(SlotKey("shop", "seq-run-1", 1), task_id(9), 1, container_id)
+        (kept,) = await agent.outputs.found()
+        lines = [line.data async for line in agent.outputs.logs(kept, ContainerLogs())]
+        first = b"0" if count <= outputs.LINES_MAX else outputs.TRUNCATED
+        assert lines == [first, *(b"%d" % number for number in range(1, count))]
+
+
+@pytest.mark.parametrize("follow", [True, False])
+async def test_a_run_stays_while_its_output_is_being_read(rig: Talking, follow: bool) -> None:
+    """The timeout for readers of services does not cut off the result of a run."""
+    run, count = "seq-run-1", QUEUE_LINES_MAX + 200
+    async with rig.daemon() as agent:
+        agent.followed.within_s, agent.followed.run_idle_s = 0.0, 600.0
+        await rig.assign(a_task(1, run), entries=(an_entry(run, is_job=True),))
+        container_id = (await rig.reached(S.RUNNING)).container_id
+        rig.say(container_id, *(b"%d" % number for number in range(count)))
+        items = rig.reader(LogQuery("shop", (run,), follow=follow)).items()
+        async with contextlib.aclosing(items):
+            await anext(items)
+            await rig.assign()
+            await rig.reached(S.STOPPED)
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(agent.followed.read_out(container_id), 0.01)
+            rest = [await anext(items) for _ in range(count - 1)]
+            assert rest[-1].line == b"%d" % (count - 1)
+        await rig.gone()
