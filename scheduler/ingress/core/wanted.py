@@ -22,11 +22,13 @@ __all__ = [
     "CERTIFICATES_BYTES_MAX",
     "LOCAL",
     "TARGETS_BYTES_MAX",
+    "TARGETS_MAX",
     "Wanted",
     "acme_issuer",
     "acme_settings",
     "fitting",
     "route_statuses",
+    "target_size_bytes",
     "targets",
     "wanted",
 ]
@@ -37,7 +39,7 @@ LOCAL: Final = "local"
 """What issues certificates for names that are not public: the cluster's own authority."""
 CERTIFICATES_BYTES_MAX: Final = 2_700_000  # of one message, whose limit is 4 MiB: about 1,000
 TARGETS_BYTES_MAX: Final = 1_400_000  # of the same message: 10,000 usual routes
-_TARGETS_MAX: Final = 10_000  # items of one list on the wire
+TARGETS_MAX: Final = 10_000  # items of one list on the wire
 _DIGEST_DIGITS: Final = 12
 
 
@@ -80,10 +82,10 @@ def targets(snapshot: Snapshot) -> tuple[IngressTarget, ...]:
     found = [
         IngressTarget(key, snapshot.services[key].vip, route) for key, route in _routes(snapshot)
     ]
-    return _fitting(found, _size_bytes, TARGETS_BYTES_MAX)[:_TARGETS_MAX]
+    return _fitting(found, target_size_bytes, TARGETS_BYTES_MAX)[:TARGETS_MAX]
 
 
-def _size_bytes(target: IngressTarget) -> int:
+def target_size_bytes(target: IngressTarget) -> int:
     """Return what a route takes of a message, at most; all of its texts are ASCII."""
     service, route = target.service, target.route
     pairs = chain.from_iterable((*route.users, *route.headers))
@@ -120,7 +122,7 @@ def route_statuses(snapshot: Snapshot) -> tuple[RouteStatus, ...]:
             found.append(RouteStatus(service, route, needed.issuer if needed else ""))
         else:
             found.append(RouteStatus(service, route, key.issuer, key.ends_unix_s, key.problem))
-    return tuple(found[:_TARGETS_MAX])
+    return tuple(found[:TARGETS_MAX])
 
 
 def _from_secret(snapshot: Snapshot, project: str, host: str, name: str) -> Wanted:

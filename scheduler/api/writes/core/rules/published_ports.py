@@ -14,6 +14,7 @@ from dray.compose.checks.routes import clashes
 from dray.errors import AlreadyExists, ResourceExhausted
 from dray.ingress import with_ports_of_proxy
 from dray.model import PortProtocol, PublishedPort, PublishMode, ServiceKey, ServiceSpec
+from dray.scheduler.api.writes.core.rules.route_limits import check_route_limits
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["with_ports"]
@@ -38,7 +39,7 @@ def with_ports(
     Raises:
         AlreadyExists: A port belongs to another service, or one of a single node to one of all; or
             a route does.
-        ResourceExhausted: No port is left in the range.
+        ResourceExhausted: No port is left in the range, or the proxies cannot take the routes.
     """
     asked = list(services)
     names = {service.name for service in asked}
@@ -50,6 +51,7 @@ def with_ports(
     others = {owner: _taking(owner, spec) for owner, spec in others.items()}
     _check_host_ports(others, project, [_taking(f"{project}/{each.name}", each) for each in asked])
     _check_routes(others, project, asked)
+    check_route_limits(snapshot, project, asked)
     taken: _Taken = {}
     for owner, spec in others.items():
         _take(taken, owner, spec.ports)

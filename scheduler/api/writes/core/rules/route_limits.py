@@ -1,0 +1,83 @@
+"""Refuses routes that the proxies could not be given: they all travel in one message."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from dray.errors import ResourceExhausted
+from dray.ingress import is_public
+from dray.model import IngressRoute, IngressScheme, ServiceKey, ServiceSpec
+from dray.node_messages import IngressTarget
+from dray.scheduler.ingress.core.wanted import (
+    CERTIFICATES_BYTES_MAX,
+    TARGETS_BYTES_MAX,
+    TARGETS_MAX,
+    target_size_bytes,
+)
+from dray.scheduler.store.core.snapshot import Snapshot
+
+__all__ = ["check_route_limits"]
+
+_LONGEST_VIP: Final = "255.255.255.255"
+# Estimates for a certificate with its key that is not issued yet.
+_CHAIN_BYTES: Final = 3_200  # from an ACME server or a secret, with an intermediate
+_LOCAL_BYTES: Final = 900  # from the cluster's CA, without the name, which it has twice
+
+
+class _Usage(NamedTuple):
+    routes: int
+    route_bytes: int
+    certificate_bytes: int
+
+
+_LIMITS: Final = _Usage(TARGETS_MAX, TARGETS_BYTES_MAX, CERTIFICATES_BYTES_MAX)
+_UNITS: Final = ("routes", "bytes of routes", "bytes of certificates")
+_HINTS: Final = (
+    "remove routes, or replace many host names by one with *.",
+    "remove routes, or shorten their headers and users",
+    "remove https routes, or replace many host names by one with *.",
+)
+
+
+def check_route_limits(snapshot: Snapshot, project: str, services: Sequence[ServiceSpec]) -> None:
+    """Refuse services that take the cluster past a limit; one that is past it may still shrink.
+
+    Raises:
+        ResourceExhausted: The message names the limit.
+    """
+    name = next((service.name for service in services if service.dray.ingress), None)
+    if name is None:
+        return
+    stored = {
+        key: record.spec.dray.ingress
+        for key, record in snapshot.services.items()
+        if record.spec.dray.ingress
+    }
+    asked = {ServiceKey(project, service.name): service.dray.ingress for service in services}
+    before, after = _usage(snapshot, stored), _usage(snapshot, stored | asked)
+    for old, new, limit, unit, hint in zip(before, after, _LIMITS, _UNITS, _HINTS, strict=True):
+        if new > max(old, limit):
+            raise ResourceExhausted(
+                f"with project {project} the cluster would have {new} {unit}; the limit is {limit}",
+                hint=hint,
+                context={"field": f"services.{name}.x-dray.ingress"},
+            )
+
+
+def _usage(snapshot: Snapshot, routes: Mapping[ServiceKey, Sequence[IngressRoute]]) -> _Usage:
+    targets = [IngressTarget(key, _LONGEST_VIP, route) for key in routes for route in routes[key]]
+    certificates = {
+        host: _certificate_bytes(snapshot, host, target.route)
+        for target in targets
+        if target.route.scheme is IngressScheme.HTTPS
+        for host in target.route.hosts
+    }
+    return _Usage(len(targets), sum(map(target_size_bytes, targets)), sum(certificates.values()))
+
+
+def _certificate_bytes(snapshot: Snapshot, host: str, route: IngressRoute) -> int:
+    key = snapshot.ingress_keys.get(host)
+    if key is not None and key.public:
+        return len(key.public) + len(key.private_key)
+    return _CHAIN_BYTES if route.certificate or is_public(host) else _LOCAL_BYTES + 3 * len(host)
