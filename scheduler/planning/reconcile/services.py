@@ -53,7 +53,7 @@ from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.inputs.traffic import traffic_of
 from dray.scheduler.planning.reconcile.limits.addresses import foreign_addresses
-from dray.scheduler.planning.reconcile.limits.dependencies import unmet_completion, unmet_dependency
+from dray.scheduler.planning.reconcile.limits.dependencies import unmet_dependency, unmet_for_update
 from dray.scheduler.planning.reconcile.limits.disruption_budget import held_back
 from dray.scheduler.planning.reconcile.limits.room_at_most import FEW, room_at_most
 from dray.scheduler.planning.reconcile.limits.singletons import waits_of_singleton
@@ -227,8 +227,8 @@ def _plan_running(
     if stored is not None and stored.state is RolloutState.PAUSED:
         stored = None if _has_recovered(situation, record, views, held) else stored
     way = _no_way_back(situation, key, stored) if stored is not None else ""
-    is_new = _is_new_work(situation, record, views)
-    awaits = unmet_completion(situation, record) if is_new else ""
+    is_update = _has_work_to_replace(situation, key, target_of(record, stored), views)
+    awaits = unmet_for_update(situation, record) if is_update else ""
     traffic = traffic_of(situation, record)
     step = advance(
         record,
@@ -258,7 +258,10 @@ def _plan_running(
     if step.beside is not None:
         _plan_beside(situation, record, base, wanted, plan, step)
         return
-    if awaits and not is_back and step.verdict is not None:  # new slots start with the old revision
+    if awaits and step.verdict is None:  # its old tasks have ended, so there is no rollout to hold
+        base = replace(base, may_begin=False)
+        plan.notes.append(Note(subject_of(key), awaits))
+    elif awaits and not is_back and step.verdict is not None:  # new slots get the old revision
         before = before or situation.snapshot.service_revision(key, step.verdict.from_revision)
     kept = _kept_revisions(situation, key, step, views, before)
     _plan_slots(situation, record, base, wanted, plan, step.target, kept, held, is_open=is_open)
@@ -374,19 +377,15 @@ def _are_kept(situation: Situation, key: ServiceKey, views: Mapping[int, SlotVie
     return all(situation.snapshot.service_revision(key, old) is not None for old in olds)
 
 
-def _is_new_work(
-    situation: Situation, record: ServiceRecord, views: Mapping[int, SlotView]
+def _has_work_to_replace(
+    situation: Situation, key: ServiceKey, target: ServiceRevision, views: Mapping[int, SlotView]
 ) -> bool:
-    """Return whether an update runs something new: it is neither a revert nor a restart."""
-    if record.reverted_from:
-        return False
-    key, task = ServiceKey(record.project, record.spec.name), record.spec.task
-    olds = {view.old for view in views.values() if view.old is not None}
-    records = [situation.snapshot.service_revision(key, old) for old in olds]
-    return any(
-        old is None or replace(old.spec.task, force=task.force, restart=task.restart) != task
-        for old in records
-    )
+    """Return whether a service has a live task of another revision, or only such tasks."""
+    if any(view.old is not None for view in views.values()):
+        return True
+    held = situation.held.get(key, {}) if views else {}
+    tasks = [item for items in held.values() for item in items]
+    return bool(tasks) and not any(situation.does_work(item, target) for item in tasks)
 
 
 def _plan_slots(
@@ -724,7 +723,10 @@ def _kept_revisions(
         is_known = old is not None and situation.snapshot.service_revision(key, old) is not None
         kept[number] = old if is_known and old is not None else step.target
     if before is not None:
-        vacant = [n for n, view in views.items() if view.old is None and not view.has_new]
+        vacant = {n for n, view in views.items() if view.old is None and not view.has_new}
+        # An old task in a slot whose turn has come would be replaced again at once.
+        batches = step.verdict.batches if step.verdict is not None else ()
+        vacant -= {number for batch in batches for number in batch.slots}
         kept |= dict.fromkeys(vacant, before.revision)
     return kept
 

@@ -79,22 +79,13 @@ def running_in(world: World) -> set[tuple[str, int, int]]:
     }
 
 
-@pytest.mark.parametrize("change", ["restart", "revert", "no job"])
-def test_what_waits_for_no_migration(change: str) -> None:
-    """A restart, the way back, and what the version before left: a service that never ends."""
+def test_an_update_does_not_wait_for_what_never_completes() -> None:
+    """An earlier release stored such a dependency as a service, not as a job."""
     world = migrated()
     web, migrate = a_key("web"), a_key("migrate")
-    spec, job = world.services[web].spec, world.services[migrate].spec
-    mode = ServiceMode() if change == "no job" else job.mode
-    job = replace(with_new_image(job), mode=mode)
+    job = replace(with_new_image(world.services[migrate].spec), mode=ServiceMode())
     world.services[migrate] = a_record(job, revision=2)
-    changed = a_record(with_new_image(spec), revision=2)
-    if change == "restart":
-        restarted = replace(spec, task=replace(spec.task, force=1))
-        changed = a_record(restarted, revision=2)
-    elif change == "revert":
-        changed = replace(changed, reverted_from=1)
-    world.services[web] = changed
+    world.services[web] = a_record(with_new_image(world.services[web].spec), revision=2)
     run(world, "")
     assert ("web", 1, 2) in running_in(world)
 

@@ -1,13 +1,16 @@
-"""Start order: whether a service may start, given the services that it depends on.
+"""Start order: whether new work of a service may begin, given the services that it depends on.
 
-Only the first start waits: once a service has a task, a dependency that fails later stops nothing.
-An update waits only for jobs that must complete before the service runs. A dependency that is not
-required is waited for until it has failed. The services of a gang do not wait for each other.
+A first start and every update wait, whatever caused the update. They wait until each condition
+holds for the dependency's newest revision, and until no update or job is pending further down the
+chain. Work that is deployed waits for nothing: not after a crash, a failover or a scale-up.
+
+A dependency that is not required is waited for until it has failed. The services of a gang are
+first placed together, so they wait for each other in updates only.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterator
 
 from dray.model import (
     GLOBAL_KINDS,
@@ -19,109 +22,212 @@ from dray.model import (
     ServiceKey,
     ServiceRecord,
 )
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.situation import AssignedTask, Situation
+from dray.views import RolloutState
 
-__all__ = ["unmet_completion", "unmet_dependency"]
+__all__ = ["unmet_dependency", "unmet_for_update"]
 
-_COMPLETED = DependencyCondition.COMPLETED
 _HAVE_STARTED = frozenset({AttemptState.RUNNING, AttemptState.COMPLETED})
+_FAILED_ROLLOUTS = frozenset(
+    {RolloutState.PAUSED, RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK}
+)
 
 
 def unmet_dependency(situation: Situation, record: ServiceRecord) -> str:
-    """Return what a service waits for, in words; empty: nothing.
-
-    Args:
-        situation: What the plan is made from.
-        record: The service; one that has a task waits for nothing.
-    """
-    key = ServiceKey(record.project, record.spec.name)
-    project = situation.snapshot.projects.get(record.project)
-    if situation.held.get(key) or (project is not None and project.spec.gang):
-        return ""
-    return _first_unmet(situation, record, record.spec.depends_on)
-
-
-def unmet_completion(situation: Situation, record: ServiceRecord) -> str:
-    """Return the job that an update waits for, in words; empty: none.
-
-    A job such as a migration must also complete before a new revision runs. The old tasks keep
-    running in the meantime. A service that is not a job never completes, so it is not waited for.
+    """Return what a service without tasks, or a changed job, waits for; empty: nothing.
 
     Args:
         situation: What the plan is made from.
         record: The service's newest revision.
     """
-    services = situation.snapshot.services
-    jobs = [
-        each
-        for each in record.spec.depends_on
-        if each.condition is _COMPLETED
-        and (other := services.get(ServiceKey(record.project, each.service))) is not None
-        and other.spec.mode.kind in JOB_KINDS
-    ]
-    return _first_unmet(situation, record, jobs)
+    if not record.spec.depends_on:
+        return ""
+    key = ServiceKey(record.project, record.spec.name)
+    is_job = record.spec.mode.kind in JOB_KINDS
+    tasks = _tasks(situation, key)
+    if tasks and (not is_job or any(situation.does_work(task, record.revision) for task in tasks)):
+        return ""
+    project = situation.snapshot.projects.get(record.project)
+    if project is not None and project.spec.gang and not tasks:
+        has_run = is_job and any(
+            slot.service_key == key for slot in situation.snapshot.job_verdicts
+        )
+        if not has_run:
+            return ""
+    return _first_unmet(situation, record, _deployment_of(situation, record), is_update=False)
+
+
+def unmet_for_update(situation: Situation, record: ServiceRecord) -> str:
+    """Return what the update of a running service waits for; empty: nothing.
+
+    Args:
+        situation: What the plan is made from.
+        record: The service's newest revision.
+    """
+    return _first_unmet(situation, record, record, is_update=True)
+
+
+def _deployment_of(situation: Situation, record: ServiceRecord) -> ServiceRecord | None:
+    """Return the revision that starting a service deploys; None for a routine run of a job.
+
+    Only the first scheduled run of a revision deploys it. A nightly backup must not stop because
+    the update of another service is stuck.
+    """
+    run = record.spec.dray.run
+    if run is None:
+        return record
+    key = ServiceKey(record.project, run.job)
+    job = situation.snapshot.services.get(key)
+    if job is None or not run.due_unix_s:
+        return None
+    has_run = any(
+        owner == key and verdict.started_unix_s and verdict.created_unix_s >= job.created_unix_s
+        for (owner, _), verdict in situation.snapshot.run_verdicts.items()
+    )
+    return None if has_run else job
 
 
 def _first_unmet(
-    situation: Situation, record: ServiceRecord, dependencies: Iterable[Dependency]
+    situation: Situation, record: ServiceRecord, deployed: ServiceRecord | None, *, is_update: bool
 ) -> str:
-    for dependency in dependencies:
-        other = ServiceKey(record.project, dependency.service)
-        if other not in situation.snapshot.services or _is_met(situation, other, dependency):
-            continue
-        if dependency.required or not _has_failed(situation, other):
-            return _words(dependency, is_unchecked=_is_unchecked(situation, other))
+    """Return the first thing to wait for: a direct condition, or a pending change at any depth."""
+    for via, dependency, other in _chain(situation, record):
+        if via and deployed is None:
+            break
+        key = ServiceKey(other.project, dependency.service)
+        if other.spec.mode.kind in JOB_KINDS:
+            reason = "" if _has_completed(situation, key, other) else f"{key.service} to complete"
+        elif dependency.condition is DependencyCondition.COMPLETED:  # not a job: it never will
+            reason = "" if is_update or via else f"{key.service} to complete"
+        else:
+            reason = ""
+            # A sidecar loses its namespace with each replaced lender, so it must follow at once.
+            if deployed is not None and key.service not in record.spec.task.lenders:
+                reason = _pending_update(situation, other, dependency, deployed)
+            if not reason and not via:
+                reason = _unmet_condition(situation, key, dependency)
+        if reason and (dependency.required or not _has_failed(situation, key)):
+            return f"waits for {reason}" + (f" ({via} depends on it)" if via else "")
     return ""
 
 
-def _is_unchecked(situation: Situation, other: ServiceKey) -> bool:
-    """Return whether a service runs without a health check, so that it never gets healthy."""
-    items = [item for each in situation.held.get(other, {}).values() for item in each]
-    attempts = [attempt for item in items if (attempt := situation.attempt(item))]
+def _chain(
+    situation: Situation, record: ServiceRecord
+) -> Iterator[tuple[str, Dependency, ServiceRecord]]:
+    """Yield the dependencies that have tasks, direct ones first.
+
+    Each comes with the name of the service that declares it, which is empty for direct ones.
+    """
+    queue, seen = [("", record)], {record.spec.name}
+    for via, current in queue:
+        for dependency in current.spec.depends_on:
+            other = situation.snapshot.services.get(ServiceKey(record.project, dependency.service))
+            if other is None or other.spec.dray.schedule:
+                continue
+            if other.spec.mode.kind not in GLOBAL_KINDS and not other.spec.mode.replicas:
+                continue
+            yield via, dependency, other
+            key = ServiceKey(record.project, dependency.service)
+            if key.service not in seen and (dependency.required or not _has_failed(situation, key)):
+                seen.add(key.service)
+                queue.append((key.service, other))
+
+
+def _pending_update(
+    situation: Situation, other: ServiceRecord, dependency: Dependency, deployed: ServiceRecord
+) -> str:
+    """Return the update of a dependency that must finish first, in words; empty: there is none."""
+    key = ServiceKey(other.project, dependency.service)
+    live = _live_tasks(situation, key)
+    new = [task for task in live if situation.does_work(task, other.revision)]
+    has_old = any(
+        not situation.does_work(task, other.revision) and not situation.has_reported_end(task)
+        for task in live
+    )
+    rollout = situation.snapshot.rollouts.get(key)
+    pending = f"the update of {key.service} to finish"
+    if rollout is None or not situation.same_work(key, rollout.to_revision, other.revision):
+        return pending if has_old else ""
+    if rollout.state in _FAILED_ROLLOUTS:
+        # What was applied after the failure is meant for the revision that still runs.
+        is_held = has_old and deployed.created_unix_s <= rollout.started_unix_s
+        return f"{key.service}, whose update has failed" if is_held else ""
+    if rollout.canary is not None and rollout.canary.step:  # no task is replaced during the steps
+        return "" if rollout.canary.since_unix_s or rollout.canary.percent else pending
+    replacing = {
+        slot for batch in rollout.batches if not batch.settled_unix_s for slot in batch.slots
+    }
+    ready = {task.task.slot.slot for task in new if _meets(situation, task, dependency.condition)}
+    return pending if has_old or replacing - ready else ""
+
+
+def _unmet_condition(situation: Situation, key: ServiceKey, dependency: Dependency) -> str:
+    """Return the condition that no task of a dependency meets, in words; empty: one does."""
+    tasks = _live_tasks(situation, key)
+    if any(_meets(situation, task, dependency.condition) for task in tasks):
+        return ""
+    if dependency.condition is DependencyCondition.STARTED:
+        return f"a task of {key.service} to run"
+    if _lacks_health_check(situation, tasks):
+        return (
+            f"{key.service} to be healthy, but that has no health check: add one, or "
+            "write condition: service_started"
+        )
+    return f"a task of {key.service} to run and its health check to succeed"
+
+
+def _meets(situation: Situation, task: AssignedTask, condition: DependencyCondition) -> bool:
+    attempt = situation.attempt(task)
+    if attempt is None:
+        return False
+    if condition is DependencyCondition.HEALTHY:
+        is_healthy = attempt.state is AttemptState.RUNNING and attempt.health is Health.HEALTHY
+        return is_healthy or attempt.is_asleep  # the first connection wakes it
+    # A task that runs only briefly may have ended before its start was reported.
+    return attempt.state in _HAVE_STARTED
+
+
+def _tasks(situation: Situation, key: ServiceKey) -> list[AssignedTask]:
+    return [task for tasks in situation.held.get(key, {}).values() for task in tasks]
+
+
+def _live_tasks(situation: Situation, key: ServiceKey) -> list[AssignedTask]:
+    """Return the tasks of a service that are neither stopping nor lost with their node."""
+    return [
+        task
+        for task in _tasks(situation, key)
+        if not task.task.stop and not situation.is_given_up(task)
+    ]
+
+
+def _lacks_health_check(situation: Situation, tasks: list[AssignedTask]) -> bool:
+    attempts = [attempt for task in tasks if (attempt := situation.attempt(task))]
     running = [attempt for attempt in attempts if attempt.state is AttemptState.RUNNING]
     return bool(running) and all(attempt.health is Health.NONE for attempt in running)
 
 
 def _has_failed(situation: Situation, other: ServiceKey) -> bool:
-    """Return whether a dependency has failed: its job, a task, or a health check."""
+    """Return whether a dependency has failed: its job, its update, a task, or a health check."""
     record = situation.snapshot.services[other]
+    rollout = situation.snapshot.rollouts.get(other)
+    if rollout and rollout.to_revision == record.revision and rollout.state in _FAILED_ROLLOUTS:
+        return True
     for slot, verdict in situation.snapshot.job_verdicts.items():
         is_current = slot.service_key == other and situation.same_work(
             other, verdict.service_revision, record.revision
         )
         if is_current and verdict.exit_code != 0:
             return True
-    items = [item for each in situation.held.get(other, {}).values() for item in each]
-    attempts = [attempt for item in items if (attempt := situation.attempt(item))]
+    tasks = [
+        task for task in _tasks(situation, other) if situation.does_work(task, record.revision)
+    ]
+    attempts = [attempt for task in tasks if (attempt := situation.attempt(task))]
     return any(
         attempt.state in (AttemptState.FAILED, AttemptState.REJECTED)
         or attempt.attempt > 1
         or attempt.health is Health.UNHEALTHY
         for attempt in attempts
     )
-
-
-def _is_met(situation: Situation, other: ServiceKey, dependency: Dependency) -> bool:
-    record = situation.snapshot.services[other]
-    mode = record.spec.mode
-    if (mode.kind not in GLOBAL_KINDS and mode.replicas == 0) or record.spec.dray.schedule:
-        return True  # it has no tasks
-    if mode.kind in JOB_KINDS or dependency.condition is DependencyCondition.COMPLETED:
-        return _has_completed(situation, other, record)
-    items = [item for each in situation.held.get(other, {}).values() for item in each]
-    attempts = [
-        attempt
-        for item in items
-        if not situation.is_given_up(item) and (attempt := situation.attempt(item))
-    ]
-    if dependency.condition is DependencyCondition.HEALTHY:
-        return any(
-            attempt.is_asleep  # whoever connects to it wakes it
-            or (attempt.state is AttemptState.RUNNING and attempt.health is Health.HEALTHY)
-            for attempt in attempts
-        )
-    # A task that runs only briefly may have ended before its start was reported.
-    return any(attempt.state in _HAVE_STARTED for attempt in attempts)
 
 
 def _has_completed(situation: Situation, other: ServiceKey, record: ServiceRecord) -> bool:
@@ -133,21 +239,7 @@ def _has_completed(situation: Situation, other: ServiceKey, record: ServiceRecor
         and situation.same_work(other, verdict.service_revision, record.revision)
     ]
     wanted = record.spec.mode.replicas or len(verdicts)
-    done = [verdict for verdict in verdicts if verdict.exit_code == 0]
-    return bool(done or not record.spec.mode.replicas) and len(done) >= max(1, wanted)
-
-
-def _words(dependency: Dependency, *, is_unchecked: bool) -> str:
-    name = dependency.service
-    match dependency.condition:
-        case DependencyCondition.HEALTHY if is_unchecked:
-            return (
-                f"waits for {name} to be healthy, but that has no health check: add one, or "
-                "write condition: service_started"
-            )
-        case DependencyCondition.HEALTHY:
-            return f"waits for a task of {name} to run and its health check to succeed"
-        case DependencyCondition.COMPLETED:
-            return f"waits for {name} to complete"
-        case DependencyCondition.STARTED:
-            return f"waits for a task of {name} to run"
+    done = {verdict.slot.slot for verdict in verdicts if verdict.exit_code == 0}
+    # A global job has no number of slots: those that still run have no verdict yet.
+    is_running = any(task.task.slot.slot not in done for task in _live_tasks(situation, other))
+    return len(done) >= max(1, wanted) and not is_running

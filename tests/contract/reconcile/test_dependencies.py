@@ -1,0 +1,173 @@
+"""Conditions of `depends_on` hold for every update, and never for work that is deployed."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.model import AttemptReport, AttemptState, Health, NodeCondition, ServiceRevision
+from dray.scheduler.store.core.records import RolloutVerdict
+from tests.builders import a_key
+from tests.contract.reconcile.test_one_shot import compose_world
+
+HEALTHY = {"condition": "service_healthy"}
+COMPLETED = {"condition": "service_completed_successfully"}
+STARTED = {"condition": "service_started"}
+DB = {"healthcheck": {"test": ["CMD", "true"]}}
+REPORTS = {
+    "healthy": {"state": AttemptState.RUNNING, "health": Health.HEALTHY},
+    "starting": {"state": AttemptState.RUNNING, "health": Health.STARTING},
+    "completed": {"state": AttemptState.COMPLETED, "exit_code": 0, "started_unix_s": 1.0},
+    "failed": {"state": AttemptState.FAILED, "exit_code": 1},
+    "retrying": {"state": AttemptState.FAILED, "exit_code": 1, "next_attempt_unix_s": 9e9},
+}
+
+
+class Stack:
+    """A deployed project whose tasks behave as a test says: by service and revision."""
+
+    def __init__(self, **services):
+        """Deploy the services of a Compose file."""
+        self.world = compose_world(**services)
+        self.behaviour = {}
+        self.started = {}
+        self.run(20)
+        self.started.clear()
+
+    def change(self, *names, **marks):
+        """Give services new tasks and nothing else, as a changed secret does."""
+        for name in names:
+            old = self.world.services[a_key(name)]
+            self.world.revisions[a_key(name), old.revision] = old
+            task = replace(old.spec.task, force=old.spec.task.force + 1)
+            self.world.services[a_key(name)] = replace(
+                old,
+                spec=replace(old.spec, task=task),
+                revision=ServiceRevision(old.revision + 1),
+                created_unix_s=self.world.now_unix_s,
+                **marks,
+            )
+
+    def run(self, rounds=14):
+        """Plan and report; return the services that got new tasks since the deployment."""
+        world = self.world
+        for _ in range(rounds):
+            world.carry_out(world.plan())
+            for task in world.all_tasks():
+                name = task.slot.service
+                if task.task_id not in world.attempts:
+                    self.started[task.task_id] = f"{name}:{task.service_revision}"
+                is_job = world.services[a_key(name)].spec.mode.kind.name.endswith("JOB")
+                default = "completed" if is_job else "healthy"
+                report = REPORTS[self.behaviour.get((name, task.service_revision), default)]
+                report = {"state": AttemptState.STOPPED} if task.stop else report
+                world.attempts[task.task_id] = AttemptReport(task.task_id, 1, **report)
+            world.now_unix_s += 3.0
+        return list(self.started.values())
+
+    def message(self, name):
+        """Return what the rollout of a service says."""
+        rollouts = [each for each in self.world.stored.values() if isinstance(each, RolloutVerdict)]
+        return next(rollout.message for rollout in rollouts if rollout.service == a_key(name))
+
+
+def shop(db=DB, **more):
+    """Return a database, a migration and a web service that start in this order."""
+    migrate, web = {"depends_on": {"db": HEALTHY}}, {"depends_on": {"migrate": COMPLETED}}
+    return Stack(**{"db": db, "migrate": migrate, "web": web, **more})
+
+
+@pytest.mark.parametrize("marks", [{}, {"is_restart": True}, {"reverted_from": 1}], ids=str)
+def test_a_failed_migration_holds_any_update(marks):
+    """A changed secret, a restart and a revert all keep the running task."""
+    stack = shop()
+    stack.behaviour["migrate", 2] = "failed"
+    stack.change("migrate", "web", **marks)
+    assert stack.run() == ["migrate:2"]
+    assert stack.message("web") == "waits for migrate to complete"
+    stack.change("migrate")
+    assert stack.run() == ["migrate:2", "migrate:3", "web:2"]
+
+
+@pytest.mark.parametrize("order", ["stop-first", "start-first"])
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_a_migration_waits_for_the_new_database(order, replicas):
+    """The health of the task that is being replaced does not count."""
+    stack = shop({**DB, "deploy": {"replicas": replicas, "update_config": {"order": order}}})
+    stack.behaviour["db", 2] = "starting"
+    stack.change("db", "migrate", "web")
+    assert stack.run() == ["db:2"]
+    stack.behaviour.clear()
+    assert stack.run(40) == [*["db:2"] * replicas, "migrate:2", "web:2"]
+
+
+def test_an_update_waits_through_unchanged_services():
+    """The worker depends on the migration and the database only through `web`."""
+    stack = shop(worker={"depends_on": {"web": STARTED}})
+    stack.behaviour["db", 2] = "starting"
+    stack.change("db", "worker")
+    assert stack.run() == ["db:2"]
+    assert stack.message("worker") == "waits for the update of db to finish (migrate depends on it)"
+    stack.behaviour.clear()
+    assert stack.run() == ["db:2", "worker:2"]
+
+
+def test_a_pre_start_step_waits_and_is_waited_for():
+    """A step that still retries is replaced only when the new database is healthy."""
+    stack = Stack(db=DB, web={"depends_on": {"db": HEALTHY}, "pre_start": [{"command": ["x"]}]})
+    step = "web-pre-start-1"
+    stack.behaviour |= {(step, 2): "retrying", ("db", 2): "starting"}
+    stack.change(step, "web")
+    assert stack.run() == [f"{step}:2"]
+    stack.change("db", step, "web")
+    assert stack.run() == [f"{step}:2", "db:2"]
+    stack.behaviour.clear()
+    assert stack.run()[2:] == [f"{step}:3", "web:3"]
+
+
+@pytest.mark.parametrize("is_required", [True, False])
+def test_a_rolled_back_dependency_holds_what_was_applied_with_it(is_required):
+    """A later change is meant for the revision that runs, and goes ahead."""
+    db = {**DB, "deploy": {"update_config": {"failure_action": "rollback"}}}
+    stack = Stack(db=db, web={"depends_on": {"db": {**HEALTHY, "required": is_required}}})
+    stack.behaviour["db", 2] = "retrying"
+    stack.change("db", "web")
+    assert ("web:2" in stack.run(20)) is not is_required
+    if is_required:
+        assert stack.message("web") == "waits for db, whose update has failed"
+    stack.change("web")
+    assert stack.run()[-1] == "web:3"
+
+
+def test_a_service_whose_task_has_ended_waits_too():
+    """It has no rollout that could wait."""
+    stack = shop(web={"depends_on": {"migrate": COMPLETED}, "restart": "no"})
+    stack.behaviour |= {("web", 1): "failed", ("migrate", 2): "failed"}
+    stack.run()
+    stack.change("migrate", "web")
+    assert stack.run() == ["migrate:2"]
+
+
+@pytest.mark.parametrize("changed", [("db", "migrate"), ("db", "migrate", "web")])
+def test_a_failover_does_not_wait(changed):
+    """The deployed revision starts on another node while its dependencies are not ready."""
+    stack = shop()
+    stack.behaviour["db", 2] = "starting"
+    stack.change(*changed)
+    stack.run()
+    for number, tasks in stack.world.tasks.items():
+        if any(task.slot.service == "web" for task in tasks):
+            stack.world.conditions[number] = NodeCondition.DOWN
+    assert "web:1" in stack.run(1)
+
+
+@pytest.mark.parametrize("is_changed", [True, False])
+def test_only_a_changed_scheduled_job_waits_for_indirect_dependencies(is_changed):
+    """New code waits for the migration; the revision that has run before keeps its schedule."""
+    stack = shop(report={"depends_on": {"web": STARTED}, "x-dray": {"schedule": "@every 10s"}})
+    stack.behaviour["migrate", 2] = "failed"
+    stack.change("migrate", *(["report"] if is_changed else []))
+    stack.run(2)
+    stack.started.clear()
+    assert bool(stack.run()) is not is_changed
