@@ -310,3 +310,14 @@ async def test_moves_are_asked_for_once_and_can_be_stopped() -> None:
             await client.update_rebalancing(settings=RebalanceSettings(until_minute=1_440))
         with pytest.raises(InvalidRequest, match="start and stop at once"):
             await client.update_rebalancing(start=RebalanceGoal.EVEN, stop=True)
+
+
+async def test_the_failover_delay_of_the_cluster_is_stored():
+    """A call without a value changes nothing, and one out of range is refused."""
+    async with cluster() as made, made.client() as client:
+        assert (await client.update_cluster(failover_delay_s=30.0)).cluster.failover_delay_s == 30
+        for wrong_s in (-1.0, 86_401.0, float("nan")):
+            with pytest.raises(InvalidRequest, match="failover delay"):
+                await client.update_cluster(failover_delay_s=wrong_s)
+        await client.update_cluster()
+        assert (await client.get_cluster_info()).cluster.failover_delay_s == 30
