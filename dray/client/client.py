@@ -362,13 +362,20 @@ class Client(StreamCalls, LargeCalls):
     ) -> views.RevertServiceResponse:
         """Make a new revision with the content of an older one.
 
-        Without a number it is that of the last revision that was different, and not stopped.
+        Without a number it is that of the last different revision that served.
         `write.if_revision` is the service's revision number.
         """
         request = cluster_pb2.RevertServiceRequest(
             project=project, service=service, to_revision=to_revision
         )
         return await self._write(request, write, views.RevertServiceResponse)
+
+    async def revert_project(
+        self, project: str, write: Write = _ANY
+    ) -> views.RevertProjectResponse:
+        """Undo the last apply of a project in one write; secrets keep their current values."""
+        request = cluster_pb2.RevertProjectRequest(project=project)
+        return await self._write(request, write, views.RevertProjectResponse)
 
     async def promote_service(
         self, project: str, service: str, write: Write = _ANY
@@ -461,6 +468,13 @@ class Client(StreamCalls, LargeCalls):
         """Say that the data of a project's volume, by Docker's name, is on another node now."""
         request = cluster_pb2.MoveVolumeRequest(project=project, volume=volume, node=node)
         return await self._write(request, write, views.MoveVolumeResponse)
+
+    async def recover_volume(
+        self, project: str, volume: str, write: Write = _ANY, *, node: str = ""
+    ) -> views.RecoverVolumeResponse:
+        """Give up the lost copy of a volume, or make the copy on `node` the current one."""
+        request = cluster_pb2.RecoverVolumeRequest(project=project, volume=volume, node=node)
+        return await self._write(request, write, views.RecoverVolumeResponse)
 
     async def remove_node(
         self, node: str, write: Write = _ANY, *, force: bool = False

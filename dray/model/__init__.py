@@ -131,6 +131,7 @@ __all__ = [
     "ResourceReservations",
     "RestartCondition",
     "RestartPolicy",
+    "RevisionOutcome",
     "RouteRequests",
     "SecretSpec",
     "Security",
@@ -180,6 +181,7 @@ __getattr__ = _importing(
             "EventKind",
             "EventLevel",
             "GossipKey",
+            "RevisionOutcome",
             "ServiceRecord",
         ),
         "container": (

@@ -19,6 +19,7 @@ __all__ = [
     "EventKind",
     "EventLevel",
     "GossipKey",
+    "RevisionOutcome",
     "ServiceRecord",
 ]
 
@@ -94,6 +95,19 @@ class GossipKey:
         return f"GossipKey(key_id={self.key_id}, material=<{size} bytes>, primary={self.primary})"
 
 
+class RevisionOutcome(enum.Enum):
+    """Whether a revision of a service served."""
+
+    UNKNOWN = 1
+    """An older release of dray stored it, or its tasks were not reported."""
+    SERVED = 2
+    """It was rolled out, and its tasks ran."""
+    FAILED = 3
+    """Its tasks, its update or a job that it depends on failed."""
+    NEVER_SERVED = 4
+    """It was replaced before it was rolled out."""
+
+
 @dataclass(frozen=True, slots=True)
 class ServiceRecord:
     """One kept revision of a service.
@@ -108,6 +122,7 @@ class ServiceRecord:
         reverted_from: The revision that `dray revert` took this content from; 0: none.
         by: The user who made it; empty: it is not known.
         is_restart: It has the content of the one before, and replaces its tasks.
+        outcome: Whether it served, recorded when the next revision replaced it.
     """
 
     project: str
@@ -119,6 +134,7 @@ class ServiceRecord:
     reverted_from: int = 0
     by: str = ""
     is_restart: bool = False
+    outcome: RevisionOutcome = RevisionOutcome.UNKNOWN
 
     @property
     def spec_entry(self) -> TaskSpecEntry:

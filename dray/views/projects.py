@@ -29,6 +29,7 @@ __all__ = [
     "RefusalCount",
     "RemoveProjectResponse",
     "RestartServicesResponse",
+    "RevertProjectResponse",
     "RevertServiceResponse",
     "Rollout",
     "RolloutState",
@@ -397,3 +398,15 @@ class RevertServiceResponse:
     service: ServiceChange | None = None
     actions: tuple[PlannedAction, ...] = ()
     is_repeated: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RevertProjectResponse:
+    """What the revert of a project did; the secrets with keys in `kept_secrets` did not change."""
+
+    header: ResponseHeader = NO_HEADER
+    revision: int = 0
+    services: tuple[ServiceChange, ...] = ()
+    actions: tuple[PlannedAction, ...] = ()
+    is_repeated: bool = False
+    kept_secrets: tuple[str, ...] = ()

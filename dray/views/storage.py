@@ -9,6 +9,7 @@ from dray.views.header import NO_HEADER, ResponseHeader
 __all__ = [
     "ListStorageResponse",
     "MoveVolumeResponse",
+    "RecoverVolumeResponse",
     "RemoveStorageResponse",
     "StorageAnswer",
     "StorageQuery",
@@ -54,6 +55,8 @@ class StoredVolume:
         created_unix_s: When it was made; 0: not known.
         size_bytes: Size of its files; None: not asked for, or not known.
         users: Containers that mount it, running or not: "shop/web.1", or their names; at most 10.
+        generation: Generation of this copy, from 1; 0: not known.
+        is_stale: Another copy has replaced this one, so no service starts on it.
     """
 
     name: str
@@ -63,6 +66,8 @@ class StoredVolume:
     created_unix_s: float = 0.0
     size_bytes: int | None = None
     users: tuple[str, ...] = ()
+    generation: int = 0
+    is_stale: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,3 +144,22 @@ class RemoveStorageResponse:
 
     header: ResponseHeader | None = None
     removed: StorageRemoved | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RecoverVolumeResponse:
+    """The lost copy of a volume was given up, or another copy is the current one.
+
+    Attributes:
+        header: Who answers.
+        volume: Docker's name of the volume, or the path of a bind mount.
+        previous_node: Name of the node whose copy was the current one.
+        stale_nodes: Names of the nodes that keep a stale copy.
+        is_repeated: The same request had been carried out before.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    volume: str = ""
+    previous_node: str = ""
+    stale_nodes: tuple[str, ...] = ()
+    is_repeated: bool = False

@@ -2536,7 +2536,7 @@ class RevertServiceRequest(_message.Message):
     service: _builtins.str
     """Its name."""
     to_revision: _builtins.int
-    """The revision whose content it gets. Absent: the last that was different, and not stopped."""
+    """The revision whose content it gets. Absent: the last different one that served."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -2603,6 +2603,90 @@ class RevertServiceResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RevertServiceResponse: _TypeAlias = RevertServiceResponse  # noqa: Y015
+
+@_typing.final
+class RevertProjectRequest(_message.Message):
+    """Asks to undo the last apply of a project."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written. `if_revision` is the project's revision."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RevertProjectRequest: _TypeAlias = RevertProjectRequest  # noqa: Y015
+
+@_typing.final
+class RevertProjectResponse(_message.Message):
+    """What the revert of a project did."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    ACTIONS_FIELD_NUMBER: _builtins.int
+    IS_REPEATED_FIELD_NUMBER: _builtins.int
+    KEPT_SECRETS_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """The project's revision afterwards."""
+    is_repeated: _builtins.bool
+    """The same `request_id` had been carried out before."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """Who answers."""
+
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
+        """The services that the apply had changed, by name."""
+
+    @_builtins.property
+    def actions(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlannedAction]:
+        """With `dry_run`: what the leader would do."""
+
+    @_builtins.property
+    def kept_secrets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Keys of the project's secrets, which keep their current values."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        revision: _builtins.int = ...,
+        services: _abc.Iterable[Global___ServiceChange] | None = ...,
+        actions: _abc.Iterable[Global___PlannedAction] | None = ...,
+        is_repeated: _builtins.bool = ...,
+        kept_secrets: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "is_repeated", b"is_repeated", "kept_secrets", b"kept_secrets", "revision", b"revision", "services", b"services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RevertProjectResponse: _TypeAlias = RevertProjectResponse  # noqa: Y015
 
 @_typing.final
 class PromoteServiceRequest(_message.Message):
@@ -5276,6 +5360,92 @@ class MoveVolumeResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MoveVolumeResponse: _TypeAlias = MoveVolumeResponse  # noqa: Y015
+
+@_typing.final
+class RecoverVolumeRequest(_message.Message):
+    """Decides which copy of a volume is the current one."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project."""
+    volume: _builtins.str
+    """The volume's key in the file, its Docker name, or the path of a bind mount."""
+    node: _builtins.str
+    """The node whose copy becomes the current one, by name or id. Empty: the lost copy is given up,
+    and the volume starts empty.
+    """
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        volume: _builtins.str = ...,
+        node: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "node", b"node", "project", b"project", "volume", b"volume", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecoverVolumeRequest: _TypeAlias = RecoverVolumeRequest  # noqa: Y015
+
+@_typing.final
+class RecoverVolumeResponse(_message.Message):
+    """What was decided."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    PREVIOUS_NODE_FIELD_NUMBER: _builtins.int
+    STALE_NODES_FIELD_NUMBER: _builtins.int
+    IS_REPEATED_FIELD_NUMBER: _builtins.int
+    volume: _builtins.str
+    """Docker's name of the volume, or the path."""
+    previous_node: _builtins.str
+    """Name of the node whose copy was the current one."""
+    is_repeated: _builtins.bool
+    """The same `request_id` had been carried out before."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """Who answers."""
+
+    @_builtins.property
+    def stale_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Names of the nodes that keep a stale copy."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        volume: _builtins.str = ...,
+        previous_node: _builtins.str = ...,
+        stale_nodes: _abc.Iterable[_builtins.str] | None = ...,
+        is_repeated: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_repeated", b"is_repeated", "previous_node", b"previous_node", "stale_nodes", b"stale_nodes", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecoverVolumeResponse: _TypeAlias = RecoverVolumeResponse  # noqa: Y015
 
 @_typing.final
 class RemoveStorageRequest(_message.Message):

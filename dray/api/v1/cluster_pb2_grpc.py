@@ -135,6 +135,11 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertServiceRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertServiceResponse.FromString,
                 _registered_method=True)
+        self.RevertProject = channel.unary_unary(
+                '/dray.api.v1.ClusterService/RevertProject',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectResponse.FromString,
+                _registered_method=True)
         self.PromoteService = channel.unary_unary(
                 '/dray.api.v1.ClusterService/PromoteService',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.PromoteServiceRequest.SerializeToString,
@@ -274,6 +279,11 @@ class ClusterServiceStub(object):
                 '/dray.api.v1.ClusterService/MoveVolume',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.MoveVolumeRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.MoveVolumeResponse.FromString,
+                _registered_method=True)
+        self.RecoverVolume = channel.unary_unary(
+                '/dray.api.v1.ClusterService/RecoverVolume',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RecoverVolumeRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RecoverVolumeResponse.FromString,
                 _registered_method=True)
         self.RemoveStorage = channel.unary_stream(
                 '/dray.api.v1.ClusterService/RemoveStorage',
@@ -503,6 +513,13 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RevertProject(self, request, context):
+        """Undoes the last apply of a project in one write. Secrets keep their current values.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def PromoteService(self, request, context):
         """Has a canary update go on at once: a blue-green one moves the traffic, any other one goes
         on to its end.
@@ -699,6 +716,13 @@ class ClusterServiceServicer(object):
     def MoveVolume(self, request, context):
         """Says that a volume's data is on another node now: its services run there from then on. Refused
         while they have tasks.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RecoverVolume(self, request, context):
+        """Gives up the lost copy of a volume, once, or chooses which of its copies is the current one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -919,6 +943,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertServiceRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertServiceResponse.SerializeToString,
             ),
+            'RevertProject': grpc.unary_unary_rpc_method_handler(
+                    servicer.RevertProject,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectResponse.SerializeToString,
+            ),
             'PromoteService': grpc.unary_unary_rpc_method_handler(
                     servicer.PromoteService,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.PromoteServiceRequest.FromString,
@@ -1058,6 +1087,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.MoveVolume,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.MoveVolumeRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.MoveVolumeResponse.SerializeToString,
+            ),
+            'RecoverVolume': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecoverVolume,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RecoverVolumeRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RecoverVolumeResponse.SerializeToString,
             ),
             'RemoveStorage': grpc.unary_stream_rpc_method_handler(
                     servicer.RemoveStorage,
@@ -1681,6 +1715,33 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/RevertService',
             dray_dot_api_dot_v1_dot_cluster__pb2.RevertServiceRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.RevertServiceResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RevertProject(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/RevertProject',
+            dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -2437,6 +2498,33 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/MoveVolume',
             dray_dot_api_dot_v1_dot_cluster__pb2.MoveVolumeRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.MoveVolumeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RecoverVolume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/RecoverVolume',
+            dray_dot_api_dot_v1_dot_cluster__pb2.RecoverVolumeRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.RecoverVolumeResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -93,6 +93,8 @@ class ClusterServiceStub:
     """Says what differs between two revisions of a service, and what each difference leads to."""
     RevertService: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RevertServiceRequest, _cluster_pb2.RevertServiceResponse]
     """Makes a new revision of a service with the content of an older one."""
+    RevertProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RevertProjectRequest, _cluster_pb2.RevertProjectResponse]
+    """Undoes the last apply of a project in one write. Secrets keep their current values."""
     PromoteService: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PromoteServiceRequest, _cluster_pb2.PromoteServiceResponse]
     """Has a canary update go on at once: a blue-green one moves the traffic, any other one goes
     on to its end.
@@ -159,6 +161,8 @@ class ClusterServiceStub:
     """Says that a volume's data is on another node now: its services run there from then on. Refused
     while they have tasks.
     """
+    RecoverVolume: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RecoverVolumeRequest, _cluster_pb2.RecoverVolumeResponse]
+    """Gives up the lost copy of a volume, once, or chooses which of its copies is the current one."""
     RemoveStorage: _grpc.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]
@@ -241,6 +245,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Says what differs between two revisions of a service, and what each difference leads to."""
     RevertService: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RevertServiceRequest, _cluster_pb2.RevertServiceResponse]  # type: ignore[assignment]
     """Makes a new revision of a service with the content of an older one."""
+    RevertProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RevertProjectRequest, _cluster_pb2.RevertProjectResponse]  # type: ignore[assignment]
+    """Undoes the last apply of a project in one write. Secrets keep their current values."""
     PromoteService: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PromoteServiceRequest, _cluster_pb2.PromoteServiceResponse]  # type: ignore[assignment]
     """Has a canary update go on at once: a blue-green one moves the traffic, any other one goes
     on to its end.
@@ -307,6 +313,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Says that a volume's data is on another node now: its services run there from then on. Refused
     while they have tasks.
     """
+    RecoverVolume: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RecoverVolumeRequest, _cluster_pb2.RecoverVolumeResponse]  # type: ignore[assignment]
+    """Gives up the lost copy of a volume, once, or chooses which of its copies is the current one."""
     RemoveStorage: _aio.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]  # type: ignore[assignment]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _aio.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]  # type: ignore[assignment]
@@ -506,6 +514,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.RevertServiceResponse, _abc.Awaitable[_cluster_pb2.RevertServiceResponse]]:
         """Makes a new revision of a service with the content of an older one."""
+
+    @_abc_1.abstractmethod
+    def RevertProject(
+        self,
+        request: _cluster_pb2.RevertProjectRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.RevertProjectResponse, _abc.Awaitable[_cluster_pb2.RevertProjectResponse]]:
+        """Undoes the last apply of a project in one write. Secrets keep their current values."""
 
     @_abc_1.abstractmethod
     def PromoteService(
@@ -740,6 +756,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         """Says that a volume's data is on another node now: its services run there from then on. Refused
         while they have tasks.
         """
+
+    @_abc_1.abstractmethod
+    def RecoverVolume(
+        self,
+        request: _cluster_pb2.RecoverVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.RecoverVolumeResponse, _abc.Awaitable[_cluster_pb2.RecoverVolumeResponse]]:
+        """Gives up the lost copy of a volume, once, or chooses which of its copies is the current one."""
 
     @_abc_1.abstractmethod
     def RemoveStorage(

@@ -2232,6 +2232,8 @@ class StoredVolume(_message.Message):
     CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     USERS_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    IS_STALE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Docker's name of it."""
     driver: _builtins.str
@@ -2244,6 +2246,10 @@ class StoredVolume(_message.Message):
     """When it was made; 0: not known."""
     size_bytes: _builtins.int
     """Size of its files. Absent: not asked for, or not known."""
+    generation: _builtins.int
+    """Generation of this copy, from 1; the scheduler fills it in. 0: not known."""
+    is_stale: _builtins.bool
+    """Another copy has replaced this one, so no service starts on it; the scheduler fills it in."""
     @_builtins.property
     def users(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Containers that mount it, running or not: "shop/web.1", or their names. At most 10."""
@@ -2258,10 +2264,12 @@ class StoredVolume(_message.Message):
         created_unix_s: _builtins.float = ...,
         size_bytes: _builtins.int | None = ...,
         users: _abc.Iterable[_builtins.str] | None = ...,
+        generation: _builtins.int = ...,
+        is_stale: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "created_unix_s", b"created_unix_s", "driver", b"driver", "key", b"key", "name", b"name", "project", b"project", "size_bytes", b"size_bytes", "users", b"users"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "created_unix_s", b"created_unix_s", "driver", b"driver", "generation", b"generation", "is_stale", b"is_stale", "key", b"key", "name", b"name", "project", b"project", "size_bytes", b"size_bytes", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015

@@ -349,6 +349,38 @@ REACH_KIND_ACCEPTED: ReachKind.ValueType  # 4
 """Its kernel accepted the TCP connection, no user space answered."""
 Global___ReachKind: _TypeAlias = ReachKind  # noqa: Y015
 
+class _RevisionOutcome:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _RevisionOutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RevisionOutcome.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    REVISION_OUTCOME_UNSPECIFIED: _RevisionOutcome.ValueType  # 0
+    """Absent: the same as unknown."""
+    REVISION_OUTCOME_UNKNOWN: _RevisionOutcome.ValueType  # 1
+    """Not known."""
+    REVISION_OUTCOME_SERVED: _RevisionOutcome.ValueType  # 2
+    """It was rolled out, and its tasks ran."""
+    REVISION_OUTCOME_FAILED: _RevisionOutcome.ValueType  # 3
+    """Its tasks, its update or a job that it depends on failed."""
+    REVISION_OUTCOME_NEVER_SERVED: _RevisionOutcome.ValueType  # 4
+    """It was replaced before it was rolled out."""
+
+class RevisionOutcome(_RevisionOutcome, metaclass=_RevisionOutcomeEnumTypeWrapper):
+    """Whether a revision of a service served."""
+
+REVISION_OUTCOME_UNSPECIFIED: RevisionOutcome.ValueType  # 0
+"""Absent: the same as unknown."""
+REVISION_OUTCOME_UNKNOWN: RevisionOutcome.ValueType  # 1
+"""Not known."""
+REVISION_OUTCOME_SERVED: RevisionOutcome.ValueType  # 2
+"""It was rolled out, and its tasks ran."""
+REVISION_OUTCOME_FAILED: RevisionOutcome.ValueType  # 3
+"""Its tasks, its update or a job that it depends on failed."""
+REVISION_OUTCOME_NEVER_SERVED: RevisionOutcome.ValueType  # 4
+"""It was replaced before it was rolled out."""
+Global___RevisionOutcome: _TypeAlias = RevisionOutcome  # noqa: Y015
+
 class _EventLevel:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -1653,6 +1685,7 @@ class ServiceRecord(_message.Message):
     REVERTED_FROM_FIELD_NUMBER: _builtins.int
     BY_FIELD_NUMBER: _builtins.int
     IS_RESTART_FIELD_NUMBER: _builtins.int
+    OUTCOME_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     revision: _builtins.int
@@ -1669,6 +1702,8 @@ class ServiceRecord(_message.Message):
     """The user who made it; empty: it is not known."""
     is_restart: _builtins.bool
     """It has the content of the one before, and replaces its tasks."""
+    outcome: Global___RevisionOutcome.ValueType
+    """Whether it served, recorded when the next revision replaced it. Absent: not known."""
     @_builtins.property
     def spec(self) -> _spec_pb2.ServiceSpec:
         """What was asked."""
@@ -1685,10 +1720,11 @@ class ServiceRecord(_message.Message):
         reverted_from: _builtins.int = ...,
         by: _builtins.str = ...,
         is_restart: _builtins.bool = ...,
+        outcome: Global___RevisionOutcome.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "created_unix_s", b"created_unix_s", "is_restart", b"is_restart", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "spec", b"spec", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "created_unix_s", b"created_unix_s", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "spec", b"spec", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

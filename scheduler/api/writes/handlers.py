@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import dataclasses
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 from dray.access.identity import user_of
@@ -31,17 +32,20 @@ from dray.names import ID_BYTES, RequestId, TaskId, id_text
 from dray.scheduler.api.contents import Contents
 from dray.scheduler.api.context import Answer, Environment, States
 from dray.scheduler.api.core.lookup import find_node, services_of
+from dray.scheduler.api.core.outcomes import observed_outcome
 from dray.scheduler.api.reads.preview import Previews
 from dray.scheduler.api.writes.commit import Commits, Intent, Outcome
 from dray.scheduler.api.writes.core import projects, runs
 from dray.scheduler.api.writes.core.cluster import nodes
 from dray.scheduler.api.writes.core.cluster.cluster_settings import update_cluster
 from dray.scheduler.api.writes.core.draft import Call, Draft
+from dray.scheduler.api.writes.core.project_revert import revert_project
 from dray.scheduler.api.writes.core.promotion import promote_service
 from dray.scheduler.api.writes.core.rules.checks import check_project
 from dray.scheduler.api.writes.core.rules.contents import contents_of
 from dray.scheduler.api.writes.core.rules.scaled import scale_notes
 from dray.scheduler.api.writes.core.volume_moves import move_volume
+from dray.scheduler.api.writes.core.volume_recovery import recover_volume, recovery_notes
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Orphan, RemoveOrphansResponse, RunOptions
 
@@ -210,6 +214,14 @@ class Writes:
 
         return await self.carry_out(request, draft)
 
+    async def revert_project(self, request: cluster_pb2.RevertProjectRequest) -> Answer:
+        """Undo the last apply of a project."""
+
+        def draft(snapshot: Snapshot, call: Call) -> Draft:
+            return revert_project(snapshot, request.project, call)
+
+        return await self.carry_out(request, draft, is_large=True)  # it may restore any service
+
     async def promote_service(self, request: cluster_pb2.PromoteServiceRequest) -> Answer:
         """Have a canary update go on."""
 
@@ -239,6 +251,24 @@ class Writes:
             return move_volume(snapshot, request.project, request.volume, request.node, call)
 
         return await self.carry_out(request, draft, is_large=True)  # it looks at all tasks
+
+    async def recover_volume(self, request: cluster_pb2.RecoverVolumeRequest) -> Answer:
+        """Give up the lost copy of a volume, or choose the current one."""
+        memory = self._states.current().memory
+        if memory is None:
+            raise NotLeader(
+                "only the leader knows which nodes are down, and there is none",
+                hint="try again in a moment",
+            )
+        project = request.project
+
+        def draft(snapshot: Snapshot, call: Call) -> Draft:
+            nodes = memory.observed.nodes
+            return recover_volume(snapshot, nodes, project, request.volume, request.node, call)
+
+        answer = await self.carry_out(request, draft, is_large=True)  # it looks at all tasks
+        notes = recovery_notes(answer.state.snapshot, memory.observed.nodes, project)
+        return dataclasses.replace(answer, warnings=(*answer.warnings, *notes))
 
     async def remove_node(self, request: cluster_pb2.RemoveNodeRequest) -> Answer:
         """Remove a node for good."""
@@ -351,7 +381,15 @@ class Writes:
 
         now_unix_s = self._environment.clock.unix_s()
         by = user_of(request.header.caller)
-        return Call(request_id_of(options), now_unix_s, if_revision, in_use, by, state.has_failed)
+        return Call(
+            request_id_of(options),
+            now_unix_s,
+            if_revision,
+            in_use,
+            by,
+            state.has_failed,
+            partial(observed_outcome, state),
+        )
 
     async def _planned(self, draft_of: Callable[[Snapshot], Draft], *, is_large: bool) -> Answer:
         """Return the reply of a write that is not made, with what the leader would do."""

@@ -25,6 +25,7 @@ from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
 from dray.views import JoinToken, RebalanceGoal, RebalanceSettings, RolloutState
 
 __all__ = [
+    "ApplyUndo",
     "AuthorityRecord",
     "CanaryVerdict",
     "ContentRecord",
@@ -53,11 +54,13 @@ __all__ = [
     "SchedulerRecord",
     "SealedKey",
     "SealingRecord",
+    "ServiceUndo",
     "SigningKey",
     "StagedRecord",
     "StagedWrite",
     "TaskMove",
     "TokenRecord",
+    "VolumeCopy",
     "VolumePin",
 ]
 
@@ -146,6 +149,36 @@ class Promotion:
 
 
 @dataclass(frozen=True, slots=True)
+class ServiceUndo:
+    """What an apply replaced of one service.
+
+    Attributes:
+        service: Name of the service.
+        service_revision: Its revision before; 0: the apply created it.
+        replicas: The number of replicas that the apply gave it.
+    """
+
+    service: str
+    service_revision: int = 0
+    replicas: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class ApplyUndo:
+    """What an apply replaced in a project.
+
+    Attributes:
+        parts: The earlier form of the networks, volumes and configs that it changed or removed.
+        services: The services that it changed, sorted by name.
+        contents: The earlier contents of those configs.
+    """
+
+    parts: ProjectSpec
+    services: tuple[ServiceUndo, ...] = ()
+    contents: tuple[ContentRef, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class ProjectRecord:
     """A project, without its services and contents. Its revision is the key's mod revision.
 
@@ -161,6 +194,7 @@ class ProjectRecord:
         request_id: The call that wrote it last, or None.
         by: The user who made that call; empty: it is not known.
         promotions: Updates that are to go on, at most one a service, sorted by its name.
+        undo: What undoes the last apply; None: there is nothing to undo.
     """
 
     spec: ProjectSpec
@@ -173,6 +207,7 @@ class ProjectRecord:
     request_id: RequestId | None = None
     by: str = ""
     promotions: tuple[Promotion, ...] = ()
+    undo: ApplyUndo | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -277,8 +312,25 @@ class JobVerdict:
 
 
 @dataclass(frozen=True, slots=True)
+class VolumeCopy:
+    """A copy of a volume that another one has replaced.
+
+    Attributes:
+        node_id: Its node.
+        node_name: Name of that node; empty: not known.
+        generation: Its generation; 0: not known.
+        is_made: Its node had reported it, so a report without it shows that it is gone.
+    """
+
+    node_id: NodeId
+    node_name: str = ""
+    generation: int = 0
+    is_made: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class VolumePin:
-    """The node that holds a volume's data.
+    """The node that holds the current copy of a volume's data.
 
     Attributes:
         project: The project.
@@ -289,6 +341,11 @@ class VolumePin:
             its data.
         export: Data on a network file system, "nfs4 files:/srv/shop": any node that has the same at
             that path will do. Empty: the data is on the node.
+        generation: Generation of the current copy; it grows when another copy replaces it.
+        node_name: Name of the node, for when it is removed; empty: not known.
+        stale_copies: Replaced copies that may still exist, oldest first.
+        is_given_up: A user has given up the current copy while its node was lost.
+        is_removed: The current copy no longer exists: the next task starts with an empty one.
     """
 
     project: str
@@ -297,6 +354,11 @@ class VolumePin:
     since_unix_s: float = 0.0
     is_made: bool = False
     export: str = ""
+    generation: int = 1
+    node_name: str = ""
+    stale_copies: tuple[VolumeCopy, ...] = ()
+    is_given_up: bool = False
+    is_removed: bool = False
 
 
 @dataclass(frozen=True, slots=True)

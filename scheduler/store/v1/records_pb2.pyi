@@ -181,6 +181,7 @@ class ProjectRecord(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     BY_FIELD_NUMBER: _builtins.int
     PROMOTIONS_FIELD_NUMBER: _builtins.int
+    UNDO_FIELD_NUMBER: _builtins.int
     created_unix_s: _builtins.float
     """When it was first applied."""
     updated_unix_s: _builtins.float
@@ -211,6 +212,10 @@ class ProjectRecord(_message.Message):
     def promotions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Promotion]:
         """Updates that are to go on, at most one a service, sorted by its name."""
 
+    @_builtins.property
+    def undo(self) -> Global___ApplyUndo:
+        """What undoes the last apply. Absent: there is nothing to undo."""
+
     def __init__(
         self,
         *,
@@ -224,16 +229,83 @@ class ProjectRecord(_message.Message):
         request_id: _builtins.bytes | None = ...,
         by: _builtins.str = ...,
         promotions: _abc.Iterable[Global___Promotion] | None = ...,
+        undo: Global___ApplyUndo | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "request_id", b"request_id", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "request_id", b"request_id", "spec", b"spec", "undo", b"undo"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "by", b"by", "contents", b"contents", "counters", b"counters", "created_unix_s", b"created_unix_s", "is_removing", b"is_removing", "promotions", b"promotions", "remove_volumes", b"remove_volumes", "request_id", b"request_id", "spec", b"spec", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "by", b"by", "contents", b"contents", "counters", b"counters", "created_unix_s", b"created_unix_s", "is_removing", b"is_removing", "promotions", b"promotions", "remove_volumes", b"remove_volumes", "request_id", b"request_id", "spec", b"spec", "undo", b"undo", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__request_id: _TypeAlias = _typing.Literal["request_id"]  # noqa: Y015
     _WhichOneofArgType__request_id: _TypeAlias = _typing.Literal["_request_id", b"_request_id"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__request_id) -> _WhichOneofReturnType__request_id | None: ...
 
 Global___ProjectRecord: _TypeAlias = ProjectRecord  # noqa: Y015
+
+@_typing.final
+class ApplyUndo(_message.Message):
+    """What an apply replaced in a project."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARTS_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    CONTENTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def parts(self) -> _spec_pb2.ProjectSpec:
+        """The earlier form of the networks, volumes and configs that it changed or removed."""
+
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceUndo]:
+        """The services that it changed, sorted by name."""
+
+    @_builtins.property
+    def contents(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.ContentRef]:
+        """The earlier contents of those configs."""
+
+    def __init__(
+        self,
+        *,
+        parts: _spec_pb2.ProjectSpec | None = ...,
+        services: _abc.Iterable[Global___ServiceUndo] | None = ...,
+        contents: _abc.Iterable[_state_pb2.ContentRef] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["parts", b"parts"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "parts", b"parts", "services", b"services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ApplyUndo: _TypeAlias = ApplyUndo  # noqa: Y015
+
+@_typing.final
+class ServiceUndo(_message.Message):
+    """What an apply replaced of one service."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    SERVICE_REVISION_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    """Name of the service."""
+    service_revision: _builtins.int
+    """Its revision before; 0: the apply created it."""
+    replicas: _builtins.int
+    """The number of replicas that the apply gave it."""
+    def __init__(
+        self,
+        *,
+        service: _builtins.str = ...,
+        service_revision: _builtins.int = ...,
+        replicas: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["replicas", b"replicas", "service", b"service", "service_revision", b"service_revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ServiceUndo: _TypeAlias = ServiceUndo  # noqa: Y015
 
 @_typing.final
 class RevisionCounter(_message.Message):
@@ -525,6 +597,11 @@ class VolumePin(_message.Message):
     SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     IS_MADE_FIELD_NUMBER: _builtins.int
     EXPORT_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    NODE_NAME_FIELD_NUMBER: _builtins.int
+    STALE_COPIES_FIELD_NUMBER: _builtins.int
+    IS_GIVEN_UP_FIELD_NUMBER: _builtins.int
+    IS_REMOVED_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     volume: _builtins.str
@@ -539,6 +616,18 @@ class VolumePin(_message.Message):
     """Data on a network file system, "nfs4 files:/srv/shop": any node that has the same at that path
     will do. Empty: the data is on the node.
     """
+    generation: _builtins.int
+    """Generation of the current copy; it grows when another copy replaces it. Absent: 1."""
+    node_name: _builtins.str
+    """Name of the node, for when it is removed; empty: not known."""
+    is_given_up: _builtins.bool
+    """A user has given up the current copy while its node was lost."""
+    is_removed: _builtins.bool
+    """The current copy no longer exists: the next task starts with an empty one."""
+    @_builtins.property
+    def stale_copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeCopy]:
+        """Replaced copies that may still exist, oldest first, at most 64."""
+
     def __init__(
         self,
         *,
@@ -548,14 +637,55 @@ class VolumePin(_message.Message):
         since_unix_s: _builtins.float = ...,
         is_made: _builtins.bool = ...,
         export: _builtins.str = ...,
+        generation: _builtins.int | None = ...,
+        node_name: _builtins.str = ...,
+        stale_copies: _abc.Iterable[Global___VolumeCopy] | None = ...,
+        is_given_up: _builtins.bool = ...,
+        is_removed: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "generation", b"generation"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "export", b"export", "generation", b"generation", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "node_id", b"node_id", "node_name", b"node_name", "project", b"project", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
+    _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__generation) -> _WhichOneofReturnType__generation | None: ...
+
+Global___VolumePin: _TypeAlias = VolumePin  # noqa: Y015
+
+@_typing.final
+class VolumeCopy(_message.Message):
+    """A copy of a volume that another one has replaced."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    NODE_NAME_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    IS_MADE_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.bytes
+    """Its node."""
+    node_name: _builtins.str
+    """Name of that node; empty: not known."""
+    generation: _builtins.int
+    """Its generation; 0: not known."""
+    is_made: _builtins.bool
+    """Its node had reported it, so a report without it shows that it is gone."""
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.bytes = ...,
+        node_name: _builtins.str = ...,
+        generation: _builtins.int = ...,
+        is_made: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["export", b"export", "is_made", b"is_made", "node_id", b"node_id", "project", b"project", "since_unix_s", b"since_unix_s", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "is_made", b"is_made", "node_id", b"node_id", "node_name", b"node_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___VolumePin: _TypeAlias = VolumePin  # noqa: Y015
+Global___VolumeCopy: _TypeAlias = VolumeCopy  # noqa: Y015
 
 @_typing.final
 class RolloutBatch(_message.Message):

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dray.errors import RevisionConflict
-from dray.model import ServiceKey
+from dray.model import RevisionOutcome, ServiceKey, ServiceRecord
 from dray.names import RequestId
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.staging import Claim
@@ -29,6 +29,7 @@ class Call:
         by: The user who asks for it; empty: it is not known.
         has_failed: Returns whether all tasks of a service have ended for good, and one has failed.
             None: it is not known.
+        observed_outcome: Returns what the tasks of a revision show of it. None: it is not known.
     """
 
     request_id: RequestId
@@ -37,6 +38,7 @@ class Call:
     in_use: Callable[[ServiceKey], Collection[int]] | None = None
     by: str = ""
     has_failed: Callable[[ServiceKey], bool] | None = None
+    observed_outcome: Callable[[ServiceRecord], RevisionOutcome] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,7 @@ from dray.model import (
     MountKind,
     NetworkSpec,
     ProjectSpec,
+    RevisionOutcome,
     SecretSpec,
     ServiceKey,
     ServiceModeKind,
@@ -28,21 +29,23 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.names import check_project_name
+from dray.revisions import restored, revert_target
 from dray.scheduler.api.core.changes import service_changes
 from dray.scheduler.api.core.lookup import (
     find_project,
     find_revision,
     find_service,
     refuse_damaged,
-    revisions_of,
     services_of,
 )
+from dray.scheduler.api.core.outcomes import Outcomes
 from dray.scheduler.api.writes.core.draft import Call, Draft, check_revision
 from dray.scheduler.api.writes.core.rules.checks import REPLICAS_MAX, check_project, check_room
 from dray.scheduler.api.writes.core.rules.contents import without_bytes
 from dray.scheduler.api.writes.core.rules.full_names import check_full_names
 from dray.scheduler.api.writes.core.rules.published_ports import with_ports
 from dray.scheduler.api.writes.core.rules.scaled import as_scaled, check_scale, project_as_scaled
+from dray.scheduler.api.writes.core.rules.undo import undo_of
 from dray.scheduler.api.writes.core.rules.volumes import with_volumes
 from dray.scheduler.api.writes.core.transaction import ReplyMaker, ServiceEdit, project_draft
 from dray.scheduler.store.core.keys import project_key
@@ -88,6 +91,7 @@ class Wanted:
         force_replace: Replace tasks that have not changed, too.
         is_partial: What the project has beside stays as it is.
         removed: Of a partial one: what is removed, such as "services.web" or "secrets.pw".
+        reverted_from: It undoes an apply: the revisions that come back, by service. None: no.
     """
 
     spec: ProjectSpec
@@ -96,13 +100,16 @@ class Wanted:
     force_replace: bool = False
     is_partial: bool = False
     removed: frozenset[str] = frozenset()
+    reverted_from: Mapping[str, int] | None = None
 
 
 # --- apply ---
 
 
-def apply_project(snapshot: Snapshot, wanted: Wanted, call: Call) -> Draft:
-    """Make a project what is asked for.
+def apply_project(
+    snapshot: Snapshot, wanted: Wanted, call: Call, reply_of: ReplyMaker | None = None
+) -> Draft:
+    """Make a project what is asked for; `reply_of` makes another reply than an apply's.
 
     Raises:
         DrayError: It is refused; the message says why.
@@ -144,7 +151,14 @@ def apply_project(snapshot: Snapshot, wanted: Wanted, call: Call) -> Draft:
         spec=merged,
         contents=_merged_contents(record, merged, wanted.contents),
     )
-    return project_draft(snapshot, call, after, edits, _listing(ApplyProjectResponse))
+    undo = None
+    if wanted.reverted_from is not None:
+        for name, number in wanted.reverted_from.items():
+            edits[name] = dataclasses.replace(edits[name], reverted_from=number)
+    elif record is not None:
+        undo = undo_of(snapshot, record, after, edits, call)
+    after = dataclasses.replace(after, undo=undo)
+    return project_draft(snapshot, call, after, edits, reply_of or _listing(ApplyProjectResponse))
 
 
 def _without_old_options(spec: ProjectSpec, told: Collection[str] = ()) -> ProjectSpec:
@@ -454,7 +468,7 @@ def remove_project(
     _current(snapshot, check_project_name(project), call)
     record = find_project(snapshot, project)
     after = dataclasses.replace(
-        record, is_removing=True, remove_volumes=remove_volumes or record.remove_volumes
+        record, is_removing=True, undo=None, remove_volumes=remove_volumes or record.remove_volumes
     )
     volumes = record.spec.volumes if remove_volumes else ()
     names = tuple(sorted(volume.name for volume in volumes if not volume.external))
@@ -544,8 +558,8 @@ def revert_service(
         snapshot: The store as it is.
         project: The project.
         service: The service.
-        to_revision: The revision; None: the newest that asks for something else and was not
-            switched off, or the one before an update that has failed.
+        to_revision: The revision; None: the last different one that served, or the one before an
+            update that has stopped half way.
         call: `if_revision` is the service's revision number.
 
     Raises:
@@ -554,9 +568,8 @@ def revert_service(
     record = _existing(snapshot, project, dataclasses.replace(call, if_revision=None))
     newest = find_service(snapshot, project, service)
     check_revision(f"service {project}/{service}", call.if_revision, newest.revision)
-    older = _revision_before(snapshot, newest, to_revision)
-    # The counter of restarts is not reverted: it only grows, or nothing would be replaced.
-    spec = _with_force(as_scaled(older.spec, newest.spec), newest.spec.task.force)
+    older = _revision_before(snapshot, newest, to_revision, call)
+    spec = restored(as_scaled(older.spec, newest.spec), newest.spec)
     (prepared,) = with_ports(snapshot, project, [spec])
     _check_references(record.spec, prepared)
     changed = service_changes(
@@ -579,26 +592,35 @@ def revert_service(
 
 
 def _revision_before(
-    snapshot: Snapshot, newest: ServiceRecord, wanted: int | None
+    snapshot: Snapshot, newest: ServiceRecord, wanted: int | None, call: Call
 ) -> ServiceRecord:
     """Return the revision to go back to.
 
-    Without a number not to the same content, nor to a service that was only stopped for a while.
+    Raises:
+        NotFound: The revision with that number is not kept.
+        FailedPrecondition: No number is given, and no earlier revision served.
     """
-    rollout = snapshot.rollouts.get(ServiceKey(newest.project, newest.spec.name))
-    if wanted is None and rollout is not None and _is_between(rollout):
-        wanted = rollout.from_revision
     if wanted is not None:
         return find_revision(snapshot, newest, wanted)
-    kept = revisions_of(snapshot, newest)
+    name = f"{newest.project}/{newest.spec.name}"
+    kept = Outcomes(snapshot, call.observed_outcome).history(newest)
+    rollout = snapshot.rollouts.get(ServiceKey(newest.project, newest.spec.name))
+    if rollout is not None and _is_between(rollout):
+        before = find_revision(snapshot, newest, rollout.from_revision)
+        if before.outcome is not RevisionOutcome.FAILED:
+            return before
     if len(kept) < 2:
         raise FailedPrecondition(
             f"service {newest.spec.name} has only revision {newest.revision}",
             hint="there is nothing to go back to",
         )
-    force = newest.spec.task.force
-    others = (each for each in kept[1:] if _with_force(each.spec, force) != newest.spec)
-    return next((each for each in others if not each.spec.mode.is_off), kept[1])
+    target = revert_target(kept)
+    if target is None:
+        raise FailedPrecondition(
+            f"no earlier revision of {name} that differs from the current one has served",
+            hint=f"see `dray history {name}`; `dray revert {name} REVISION` deploys one anyway",
+        )
+    return target
 
 
 def _is_between(rollout: RolloutVerdict) -> bool:

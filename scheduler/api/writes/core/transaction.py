@@ -28,7 +28,9 @@ from dray.model import (
     ServiceSpec,
     StoreRevision,
 )
+from dray.revisions import last_served
 from dray.scheduler.api.core.lookup import services_of
+from dray.scheduler.api.core.outcomes import Outcomes
 from dray.scheduler.api.writes.core.draft import Call, Draft
 from dray.scheduler.api.writes.core.rules.addresses import check_static, claims, free_vip, has_vip
 from dray.scheduler.api.writes.core.rules.quotas import takes_quota
@@ -139,6 +141,7 @@ class _ProjectWrite:
         self._vips: dict[str, ServiceKey | None] = {}  # that change hands; None: nobody's
         self._has_new_ports = False  # or routes
         self._takes_quota = False
+        self._outcomes = Outcomes(snapshot, call.observed_outcome)
 
     # --- services ---
 
@@ -211,6 +214,9 @@ class _ProjectWrite:
         user = self._snapshot.users.get(self._call.by)
         self._takes_quota = takes_quota(self._snapshot, after, self._project, user)
         put = Put(project_key(self._project), encode(written))
+        if len(put.value) > _RECORD_BYTES_MAX and written.undo is not None:  # it is dispensable
+            written = dataclasses.replace(written, undo=None)
+            put, after = Put(put.key, encode(written)), self._after(written)
         if len(put.value) > _RECORD_BYTES_MAX:
             raise ResourceExhausted(
                 f"project {self._project} has {len(put.value)} bytes without its services; "
@@ -222,7 +228,7 @@ class _ProjectWrite:
             )
         environments = Environments(self._snapshot, self._project, self._services)
         services = self._service_writes(environments)
-        outdated = chain(self._old_revisions(), self._old_contents(written))
+        outdated = chain(self._old_revisions(after), self._old_contents(written))
         guards = [Put(PORTS, self._project.encode())] if self._has_new_ports else []
         if user is not None and self._takes_quota:
             guards.append(Put(user_key(user.name), encode(user)))
@@ -322,7 +328,7 @@ class _ProjectWrite:
         for key, record in self._services.items():
             old = self._snapshot.services.get(key)
             if old is not None:  # its tasks still run it, and people may want it back
-                value = environments.encoded(old)
+                value = environments.encoded(self._outcomes.judged(old))
                 operations.append(Put(revision_key(key, old.revision), value))
             if record is None:
                 operations.append(Delete(service_key(key)))
@@ -346,7 +352,7 @@ class _ProjectWrite:
         for key, record in self._services.items():
             old = services.pop(key, None)
             if old is not None:
-                revisions[key, old.revision] = old
+                revisions[key, old.revision] = self._outcomes.judged(old)
             if record is not None:
                 services[key] = record
         projects = {**self._snapshot.projects, self._project: written}
@@ -356,11 +362,11 @@ class _ProjectWrite:
 
     # --- what is deleted ---
 
-    def _old_revisions(self) -> Iterator[Operation]:
+    def _old_revisions(self, after: Snapshot) -> Iterator[Operation]:
         """Yield the removal of revisions that are not kept; the next write finds more.
 
         Those beyond the cluster's number, and all of services that are gone; but never one that a
-        task runs, that a rollout would put back, or that a job has ended with.
+        task runs, that a rollout or a revert would put back, or that a job has ended with.
         """
         in_use = self._call.in_use
         if in_use is None:
@@ -369,6 +375,8 @@ class _ProjectWrite:
         for slot, verdict in self._snapshot.job_verdicts.items():
             if slot.project == self._project:
                 ended.setdefault(slot.service_key, set()).add(verdict.service_revision)
+        undo = after.projects[self._project].undo
+        undone = {each.service: each.service_revision for each in undo.services} if undo else {}
         for key, numbers in self._older.items():
             newest = self._snapshot.services.get(key)
             kept = [each for each in numbers if newest is None or each != newest.revision]
@@ -377,10 +385,21 @@ class _ProjectWrite:
                 continue
             rollout = self._snapshot.rollouts.get(key)
             needed = {*in_use(key), *((rollout.from_revision,) if rollout else ())}
-            needed |= ended.get(key, set())
+            needed |= {*ended.get(key, ()), undone.get(key.service, 0)}
+            needed |= self._way_back(after, key)
             for number in sorted(kept)[:more]:
                 if number not in needed:
                     yield Delete(revision_key(key, number))
+
+    def _way_back(self, after: Snapshot, key: ServiceKey) -> set[int]:
+        """Return the revision that a revert needs after a row of failed ones, if there is one."""
+        newest, replaced = after.services.get(key), self._snapshot.services.get(key)
+        if newest is None:
+            return set()
+        numbers = {*self._older[key], *((replaced.revision,) if replaced else ())}
+        older = (after.revisions[key, n] for n in sorted(numbers - {newest.revision}, reverse=True))
+        target = last_served([newest, *older])
+        return set() if target is None else {target.revision}
 
     def _older_kept(self, key: ServiceKey) -> int:
         """Return how many of the stored older revisions of a service stay."""
@@ -420,9 +439,10 @@ class _ProjectWrite:
         refer to it.
         """
         before = self._record.contents if self._record else ()
+        undone = written.undo.contents if written.undo else ()
         needed = {
             content_key(self._project, ref.kind, ref.key, ref.digest)
-            for ref in (*before, *written.contents)
+            for ref in (*before, *written.contents, *undone)
         }
         prefix = prefix_of(Kind.CONTENT, self._project)
         for key in self._snapshot.contents:

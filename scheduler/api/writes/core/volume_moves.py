@@ -8,6 +8,7 @@ from dray.errors import FailedPrecondition, NotFound
 from dray.model import MountKind, ServiceKey, StoreRevision, is_in_engine
 from dray.scheduler.api.core.lookup import find_node, refuse_damaged
 from dray.scheduler.api.writes.core.draft import Call, Draft
+from dray.scheduler.planning.reconcile.data.copies import next_pin, volume_label
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
@@ -15,7 +16,7 @@ from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Compare, CompareField, Put
 from dray.views import MoveVolumeResponse
 
-__all__ = ["in_use", "move_volume", "services_with"]
+__all__ = ["in_use", "move_volume", "pin_draft", "services_with"]
 
 
 def services_with(snapshot: Snapshot, project: str, volume: str) -> frozenset[ServiceKey]:
@@ -55,7 +56,7 @@ def move_volume(snapshot: Snapshot, project: str, volume: str, node: str, call: 
     Raises:
         NotFound: The project has no such volume, or there is no such node.
         FailedPrecondition: A service that mounts it has tasks, which may write to the old copy; or
-            its data is not on a node.
+            its data is not on a node; or the node has a stale copy.
     """
     refuse_damaged(snapshot, project=project)
     node_id = find_node(snapshot, node).node_id
@@ -73,10 +74,23 @@ def move_volume(snapshot: Snapshot, project: str, volume: str, node: str, call: 
         for task in assignment.tasks:
             if task.slot.service_key in using:
                 raise in_use(task.slot.service_key)
-    key = volume_key(project, volume)
+    old = snapshot.volume_pins.get(VolumeKey(project, volume))
+    if old is not None and any(copy.node_id == node_id for copy in old.stale_copies):
+        name, label = snapshot.nodes[node_id].name, volume_label(snapshot, old)
+        raise FailedPrecondition(
+            f"{name} has a stale copy of volume {label}",
+            hint=f"remove it with `dray volume rm {label} --node {name}`, or use it with "
+            f"`dray volume recover {label} --from {name}`",
+        )
+    pin = next_pin(snapshot, VolumeKey(project, volume), node_id, call.now_unix_s, is_made=True)
+    return pin_draft(snapshot, pin, MoveVolumeResponse())
+
+
+def pin_draft(snapshot: Snapshot, pin: VolumePin, reply: object) -> Draft:
+    """Return the write of a pin, which holds only if nobody else has changed it."""
+    key = volume_key(pin.project, pin.volume)
     revision = snapshot.mod_revisions.get(key, StoreRevision(0))
     same = Compare(key, CompareField.MOD_REVISION, revision)
-    pin = VolumePin(project, volume, node_id, call.now_unix_s, is_made=True)
-    pins = {**snapshot.volume_pins, VolumeKey(project, volume): pin}
+    pins = {**snapshot.volume_pins, VolumeKey(pin.project, pin.volume): pin}
     after = dataclasses.replace(snapshot, volume_pins=pins)
-    return Draft((same,), (Put(key, encode(pin)),), after, MoveVolumeResponse(), project)
+    return Draft((same,), (Put(key, encode(pin)),), after, reply, pin.project)

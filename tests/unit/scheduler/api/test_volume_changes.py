@@ -12,7 +12,7 @@ from dray.names import RequestId
 from dray.scheduler.api.writes.core.draft import Call
 from dray.scheduler.api.writes.core.rules.volumes import with_volumes
 from dray.scheduler.api.writes.core.volume_moves import move_volume, services_with
-from dray.scheduler.store.core.records import ProjectRecord, VolumePin
+from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import OF_OTHER_SLOTS
 from tests.builders import (
@@ -151,7 +151,8 @@ def test_services_follow_a_volume_that_was_moved() -> None:
     call = Call(RequestId(an_id(9)), 7.0)
     store = replace(a_store(PLAIN), nodes={node_id(2): a_node(2)})
     after = move_volume(store, "shop", "shop_data", "n2", call).after
-    pin = VolumePin("shop", "shop_data", node_id(2), 7.0, is_made=True)
+    old = VolumeCopy(node_id(1), "", 1, is_made=True)  # until it is removed
+    pin = VolumePin("shop", "shop_data", node_id(2), 7.0, True, "", 2, "n2", (old,))
     assert after.volume_pins == {VolumeKey("shop", "shop_data"): pin}
     with pytest.raises(NotFound, match="no volume other"):
         move_volume(store, "shop", "other", "n2", call)

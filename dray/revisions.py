@@ -1,0 +1,63 @@
+"""Chooses the revision that a revert goes back to, and what of it comes back. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from dray.model import RevisionOutcome, ServiceRecord, ServiceSpec, VolumeLoss
+
+__all__ = ["has_served", "last_served", "restored", "revert_target"]
+
+
+def restored(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
+    """Return an older specification as a revert deploys it.
+
+    The restart counter only grows, or no task would be replaced. `volume_loss: accept` does not
+    come back: whoever removed it does not want to lose data any more.
+    """
+    extensions = older.dray
+    if newest.dray.volume_loss is not VolumeLoss.ACCEPT:
+        extensions = replace(extensions, volume_loss=newest.dray.volume_loss)
+    return replace(older, task=replace(older.task, force=newest.task.force), dray=extensions)
+
+
+def has_served(record: ServiceRecord, kept: Sequence[ServiceRecord]) -> bool:
+    """Return whether a revision served, or may have.
+
+    One that was replaced early, by scaling for example, has if its tasks served under another
+    number among `kept`.
+    """
+    if record.outcome is RevisionOutcome.NEVER_SERVED:
+        served = (other for other in kept if other.outcome is RevisionOutcome.SERVED)
+        return any(other.spec.keeps_tasks_of(record.spec) for other in served)
+    return record.outcome is not RevisionOutcome.FAILED
+
+
+def last_served(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
+    """Return the last revision that served and differs from the newest, which is `kept[0]`."""
+    older = (record for record in kept[1:] if has_served(record, kept))
+    return next((record for record in older if _is_alternative(record, kept[0])), None)
+
+
+def revert_target(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
+    """Return the revision that a revert without a number deploys; None: there is none.
+
+    Args:
+        kept: The revisions of a service with their outcomes, newest first.
+    """
+    if (served := last_served(kept)) is not None:
+        return served
+    alternatives = [record for record in kept[1:] if _is_alternative(record, kept[0])]
+    if not alternatives:
+        return next((record for record in kept[1:] if has_served(record, kept)), None)
+    if any(record.outcome is RevisionOutcome.SERVED for record in kept):
+        return None
+    # Nothing has served yet, so there is nothing to lose.
+    untried = (record for record in alternatives if record.outcome is not RevisionOutcome.FAILED)
+    return next(untried, None)
+
+
+def _is_alternative(record: ServiceRecord, newest: ServiceRecord) -> bool:
+    """Return whether a revision has other content, and was not just stopped for a while."""
+    return not record.spec.mode.is_off and restored(record.spec, newest.spec) != newest.spec

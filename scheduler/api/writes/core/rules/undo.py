@@ -1,0 +1,109 @@
+"""Records what an apply replaces, so that `dray revert -p` can undo it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import TypeVar
+
+from dray.model import (
+    ConfigSpec,
+    ContentKind,
+    ContentRef,
+    NetworkSpec,
+    ProjectSpec,
+    RevisionOutcome,
+    VolumeSpec,
+)
+from dray.scheduler.api.core.lookup import services_of
+from dray.scheduler.api.core.outcomes import Outcomes
+from dray.scheduler.api.writes.core.draft import Call
+from dray.scheduler.api.writes.core.transaction import ServiceEdit
+from dray.scheduler.store.core.records import ApplyUndo, ProjectRecord, ServiceUndo
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import ChangeKind
+
+__all__ = ["undo_of"]
+
+_Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, ContentRef)
+
+
+def undo_of(
+    snapshot: Snapshot,
+    before: ProjectRecord,
+    after: ProjectRecord,
+    edits: Mapping[str, ServiceEdit],
+    call: Call,
+) -> ApplyUndo | None:
+    """Return what undoes an apply.
+
+    One that only restarts tasks leaves the last undo in place. One that corrects a failed apply is
+    undone together with it, so that a revert arrives at a release that served.
+
+    Args:
+        snapshot: The store before the apply.
+        before: The project before it.
+        after: The project after it.
+        edits: What it does to services.
+        call: The call.
+    """
+    records = services_of(snapshot, before.spec.name)
+    services = {
+        name: ServiceUndo(
+            name,
+            records[name].revision if name in records else 0,
+            edit.spec.mode.replicas if edit.spec else 0,
+        )
+        for name, edit in edits.items()
+        if edit.kind is ChangeKind.REMOVED or (edit.spec is not None and not edit.is_restart)
+    }
+    if not services:
+        return before.undo
+    undo = _replaced_parts(before, after)
+    last, outcomes = before.undo, Outcomes(snapshot, call.observed_outcome)
+    if last is not None and any(
+        outcomes.judged(records[entry.service]).outcome is RevisionOutcome.FAILED
+        for entry in last.services
+        if entry.service in services and entry.service in records
+    ):
+        for entry in last.services:
+            replicas = services.get(entry.service, entry).replicas
+            services[entry.service] = ServiceUndo(entry.service, entry.service_revision, replicas)
+        undo = _merged(undo, last)
+    return ApplyUndo(undo.parts, tuple(services[name] for name in sorted(services)), undo.contents)
+
+
+def _replaced_parts(before: ProjectRecord, after: ProjectRecord) -> ApplyUndo:
+    """Return the networks, volumes and configs that an apply changes or removes."""
+    old, new = before.spec, after.spec
+    configs = [ref for ref in before.contents if ref.kind is ContentKind.CONFIG]
+    keys = {ref.key for ref in _missing(configs, after.contents)}
+    keys |= {config.key for config in _missing(old.configs, new.configs)}
+    parts = ProjectSpec(
+        old.name,
+        networks=_missing(old.networks, new.networks),
+        volumes=_missing(old.volumes, new.volumes),
+        configs=tuple(config for config in old.configs if config.key in keys),
+    )
+    return ApplyUndo(parts, contents=tuple(ref for ref in configs if ref.key in keys))
+
+
+def _missing(old: Iterable[_Entry], new: Iterable[_Entry]) -> tuple[_Entry, ...]:
+    kept = set(new)
+    return tuple(entry for entry in old if entry not in kept)
+
+
+def _merged(newer: ApplyUndo, older: ApplyUndo) -> ApplyUndo:
+    """Return the parts that two applies replaced; the older form wins."""
+    parts = ProjectSpec(
+        newer.parts.name,
+        networks=_by_key(*newer.parts.networks, *older.parts.networks),
+        volumes=_by_key(*newer.parts.volumes, *older.parts.volumes),
+        configs=_by_key(*newer.parts.configs, *older.parts.configs),
+    )
+    return ApplyUndo(parts, contents=_by_key(*newer.contents, *older.contents))
+
+
+def _by_key(*entries: _Entry) -> tuple[_Entry, ...]:
+    """Return the last entry of each key, sorted by key."""
+    latest = {entry.key: entry for entry in entries}
+    return tuple(latest[key] for key in sorted(latest))

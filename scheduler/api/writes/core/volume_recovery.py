@@ -1,0 +1,158 @@
+"""Recovers a volume: gives up its lost copy once, or makes a stale copy the current one.
+
+Neither deletes data. A copy that was given up stays current until a task starts on another node,
+so if its node returns before that, nothing is lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import islice
+from typing import Final
+
+from dray.errors import FailedPrecondition, InvalidRequest, NotFound
+from dray.model import ServiceKey
+from dray.names import NodeId, check_project_name
+from dray.scheduler.api.core.lookup import find_node, refuse_damaged
+from dray.scheduler.api.writes.core.draft import Call, Draft
+from dray.scheduler.api.writes.core.volume_moves import in_use, pin_draft, services_with
+from dray.scheduler.planning.reconcile.data.copies import (
+    Nodes,
+    current_copy,
+    is_gone,
+    is_node_lost,
+    next_pin,
+    node_label,
+    stale_nodes,
+    volume_label,
+)
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.templates.swarm import could_be
+from dray.views import RecoverVolumeResponse
+
+__all__ = ["recover_volume", "recovery_notes"]
+
+_SHOWN_MAX: Final = 10  # volumes in one message
+
+
+def recover_volume(
+    snapshot: Snapshot, nodes: Nodes, project: str, volume: str, node: str, call: Call
+) -> Draft:
+    """Give up the lost copy of a volume, or make the copy on a node the current one.
+
+    Args:
+        snapshot: The store as it is.
+        nodes: What the leader knows of the nodes.
+        project: The project.
+        volume: The volume's key, its Docker name, or the path of a bind mount.
+        node: The node whose copy is chosen, by name or id; empty: the volume starts empty.
+        call: The call.
+
+    Raises:
+        DrayError: The volume or the copy does not exist, the current copy is not lost, or a
+            service runs on it.
+    """
+    refuse_damaged(snapshot, project=check_project_name(project))
+    old = _find_pin(snapshot, nodes, project, volume)
+    if node:
+        pin = _chosen(snapshot, nodes, old, find_node(snapshot, node).node_id, call)
+    else:
+        pin = _given_up(snapshot, nodes, old)
+    stale = sorted(snapshot.nodes[node_id].name for node_id in stale_nodes(snapshot, nodes, pin))
+    reply = RecoverVolumeResponse(
+        volume=pin.volume, previous_node=node_label(snapshot, old), stale_nodes=tuple(stale)
+    )
+    return pin_draft(snapshot, pin, reply)
+
+
+def recovery_notes(snapshot: Snapshot, nodes: Nodes, project: str) -> Iterator[str]:
+    """Yield the volumes of a project that still wait for a lost node."""
+    waiting = (
+        pin
+        for pin in _pins_of(snapshot, project)
+        if is_node_lost(snapshot, nodes, pin.node_id) and not (pin.is_given_up or pin.is_removed)
+    )
+    for pin in islice(waiting, _SHOWN_MAX):
+        label, node = volume_label(snapshot, pin), node_label(snapshot, pin)
+        yield f"volume {label} is still lost with {node}: `dray volume recover {label}`"
+
+
+def _pins_of(snapshot: Snapshot, project: str) -> list[VolumePin]:
+    pins = (pin for pin in snapshot.volume_pins.values() if pin.project == project)
+    return sorted((pin for pin in pins if not pin.export), key=lambda pin: pin.volume)
+
+
+def _find_pin(snapshot: Snapshot, nodes: Nodes, project: str, volume: str) -> VolumePin:
+    """Return the pin that a user names; of the volumes of several replicas, the only lost one."""
+    record, pins = snapshot.projects.get(project), _pins_of(snapshot, project)
+    names = {each.key: each.name for each in record.spec.volumes} if record else {}
+    name = names.get(volume, volume)
+    matches = [pin for pin in pins if pin.volume == name or could_be(name, pin.volume)]
+    matches = matches or [pin for pin in pins if pin.volume == f"{project}_{volume}"]
+    if not matches:
+        known = ", ".join(volume_label(snapshot, pin) for pin in pins[:_SHOWN_MAX])
+        raise NotFound(
+            f"project {project} has no volume {volume} on any node",
+            hint=f"it has: {known}" if known else "see `dray volume ls`",
+        )
+    matches = [pin for pin in matches if is_node_lost(snapshot, nodes, pin.node_id)] or matches
+    if len(matches) > 1:
+        choices = ", ".join(volume_label(snapshot, pin) for pin in matches[:_SHOWN_MAX])
+        raise InvalidRequest(
+            f"each replica has its own volume {project}/{volume}", hint=f"name one of: {choices}"
+        )
+    return matches[0]
+
+
+def _given_up(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> VolumePin:
+    if pin.is_removed:
+        return pin
+    if is_node_lost(snapshot, nodes, pin.node_id):
+        return replace(pin, is_given_up=True)
+    if is_gone(snapshot, nodes, pin.volume, current_copy(snapshot, pin)):
+        return replace(pin, is_made=False, is_removed=True)
+    label = volume_label(snapshot, pin)
+    raise FailedPrecondition(
+        f"volume {label} is not lost: it is on {node_label(snapshot, pin)}, which is not down",
+        hint=f"to use a stale copy instead: `dray volume recover {label} --from NODE`",
+    )
+
+
+def _chosen(
+    snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId, call: Call
+) -> VolumePin:
+    if node_id == pin.node_id and not pin.is_removed:
+        return replace(pin, is_given_up=False)
+    stale = stale_nodes(snapshot, nodes, pin)
+    if node_id not in stale:
+        names = ", ".join(sorted(snapshot.nodes[other].name for other in stale))
+        raise FailedPrecondition(
+            f"{snapshot.nodes[node_id].name} has no copy of volume {volume_label(snapshot, pin)}",
+            hint=f"stale copies are on: {names}" if names else "no node has a stale copy",
+        )
+    assignment = snapshot.assignments.get(pin.node_id)
+    if assignment is not None and not is_node_lost(snapshot, nodes, pin.node_id):
+        users = _users(snapshot, pin)
+        for task in assignment.tasks:
+            if task.slot.service_key in users:
+                raise in_use(task.slot.service_key)
+    node = nodes.get(node_id)
+    is_absent = node is not None and node.has_all_volumes and pin.volume not in node.volumes
+    key = VolumeKey(pin.project, pin.volume)
+    return next_pin(snapshot, key, node_id, call.now_unix_s, is_made=not is_absent)
+
+
+def _users(snapshot: Snapshot, pin: VolumePin) -> set[ServiceKey]:
+    """Return the services that mount a volume or a path, also under a name with placeholders."""
+    record = snapshot.projects.get(pin.project)
+    names = {each.key: each.name for each in record.spec.volumes} if record else {}
+    volume = pin.volume.partition("//")[0]  # the directory of one replica has its slot appended
+    return {*services_with(snapshot, pin.project, volume)} | {
+        key
+        for key, service in snapshot.services.items()
+        if key.project == pin.project
+        for mount in service.spec.task.container.mounts
+        if could_be(names.get(mount.source, mount.source), volume)
+    }

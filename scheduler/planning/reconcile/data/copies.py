@@ -1,0 +1,161 @@
+"""Keeps track of the copies of a volume: one is current, all others are stale.
+
+A pin names the current copy and its generation. When another node takes over, the replaced copy
+stays on its node and is recorded as stale. No task starts on a stale copy, and only a user removes
+one or makes it current again.
+
+Copies that no pin records count as stale too, if their node reports them: those from before an
+upgrade, and those of a node that was removed and has joined again under a new id.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final, TypeAlias
+
+from dray.model import NodeCondition
+from dray.names import NodeId
+from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
+from dray.scheduler.store.core.records import VolumeCopy, VolumePin
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.views import StoredVolume
+
+__all__ = [
+    "Nodes",
+    "copy_on",
+    "current_copy",
+    "is_gone",
+    "is_node_lost",
+    "may_start_empty",
+    "next_pin",
+    "node_label",
+    "stale_nodes",
+    "volume_label",
+    "with_generation",
+    "without_copy",
+]
+
+COPIES_MAX: Final = 64  # recorded for one volume; older ones are known only by reports
+Nodes: TypeAlias = Mapping[NodeId, NodeObservation]
+
+
+def next_pin(
+    snapshot: Snapshot, key: VolumeKey, node_id: NodeId, now_unix_s: float, *, is_made: bool = False
+) -> VolumePin:
+    """Return the pin that makes a node's copy the current one; the replaced copy becomes stale."""
+    record = snapshot.nodes.get(node_id)
+    name = record.name if record else ""
+    pin = VolumePin(key.project, key.volume, node_id, now_unix_s, is_made, node_name=name)
+    old = snapshot.volume_pins.get(key)
+    if old is None:
+        return pin
+    copies = (
+        old.stale_copies if old.is_removed else (*old.stale_copies, current_copy(snapshot, old))
+    )
+    stale = [copy for copy in copies if not _is_on(snapshot, copy, node_id)]
+    return replace(pin, generation=old.generation + 1, stale_copies=tuple(stale[-COPIES_MAX:]))
+
+
+def current_copy(snapshot: Snapshot, pin: VolumePin) -> VolumeCopy:
+    """Return the record of a pin's current copy."""
+    record = snapshot.nodes.get(pin.node_id)
+    name = record.name if record else pin.node_name
+    return VolumeCopy(pin.node_id, name, pin.generation, pin.is_made)
+
+
+def copy_on(snapshot: Snapshot, pin: VolumePin, node_id: NodeId) -> VolumeCopy | None:
+    """Return the recorded stale copy on a node, or None."""
+    return next((copy for copy in pin.stale_copies if _is_on(snapshot, copy, node_id)), None)
+
+
+def _is_on(snapshot: Snapshot, copy: VolumeCopy, node_id: NodeId) -> bool:
+    """Return whether a copy is on a node, or on a removed one that had the same name."""
+    if copy.node_id == node_id:
+        return True
+    record = snapshot.nodes.get(node_id)
+    return (
+        copy.node_id not in snapshot.nodes and record is not None and record.name == copy.node_name
+    )
+
+
+def is_gone(snapshot: Snapshot, nodes: Nodes, volume: str, copy: VolumeCopy) -> bool:
+    """Return whether the node of a copy reports that it no longer has it."""
+    is_registered = copy.node_id in snapshot.nodes
+    node_id = copy.node_id if is_registered else snapshot.node_names.get(copy.node_name)
+    node = None if node_id is None else nodes.get(node_id)
+    if node is None or node.condition is not NodeCondition.READY:
+        return False
+    return copy.is_made and node.has_all_volumes and volume not in node.volumes
+
+
+def is_node_lost(snapshot: Snapshot, nodes: Nodes, node_id: NodeId) -> bool:
+    """Return whether a node is down or was removed."""
+    node = nodes.get(node_id)
+    is_down = node is not None and node.condition is NodeCondition.DOWN
+    return is_down or node_id not in snapshot.nodes
+
+
+def stale_nodes(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> list[NodeId]:
+    """Return the registered nodes, other than the pin's, that have or may have a copy."""
+    return [
+        node_id
+        for node_id in snapshot.nodes
+        if node_id != pin.node_id and _has_copy(snapshot, nodes, pin, node_id)
+    ]
+
+
+def _has_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId) -> bool:
+    node = nodes.get(node_id)
+    if node is not None and pin.volume in node.volumes:
+        return True
+    copies = (
+        pin.stale_copies if pin.is_removed else (*pin.stale_copies, current_copy(snapshot, pin))
+    )
+    return any(
+        _is_on(snapshot, copy, node_id) and not is_gone(snapshot, nodes, pin.volume, copy)
+        for copy in copies
+    )
+
+
+def may_start_empty(snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId) -> bool:
+    """Return whether a node is known to have no copy. Nodes report volumes, but not paths."""
+    node = nodes.get(node_id)
+    is_known = pin.volume.startswith("/") or (node is not None and node.has_all_volumes)
+    return is_known and not _has_copy(snapshot, nodes, pin, node_id)
+
+
+def without_copy(
+    snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId
+) -> VolumePin | None:
+    """Return a pin after a user has removed a node's copy; None: no copy is left to remember."""
+    stale = tuple(copy for copy in pin.stale_copies if not _is_on(snapshot, copy, node_id))
+    if node_id == pin.node_id:
+        pin = replace(pin, is_made=False, is_given_up=False, is_removed=True)
+    pin = replace(pin, stale_copies=stale)
+    others = set(stale_nodes(snapshot, nodes, pin)) - {node_id}
+    return None if pin.is_removed and not stale and not others else pin
+
+
+def with_generation(snapshot: Snapshot, node_id: NodeId, volume: StoredVolume) -> StoredVolume:
+    """Return a volume that a node has listed, with its generation and whether it is stale."""
+    pin = snapshot.volume_pins.get(VolumeKey(volume.project, volume.name))
+    if pin is None:
+        return volume
+    if pin.node_id == node_id:
+        return replace(volume, generation=pin.generation)
+    if (copy := copy_on(snapshot, pin, node_id)) is not None:
+        return replace(volume, generation=copy.generation, is_stale=True)
+    return replace(volume, is_stale=not volume.users)  # a global service has one on each node
+
+
+def volume_label(snapshot: Snapshot, pin: VolumePin) -> str:
+    """Return a volume's name as commands take it, such as "shop/pgdata"."""
+    record = snapshot.projects.get(pin.project)
+    keys = (each.key for each in (record.spec.volumes if record else ()) if each.name == pin.volume)
+    return f"{pin.project}/{next(keys, pin.volume)}"
+
+
+def node_label(snapshot: Snapshot, pin: VolumePin) -> str:
+    """Return the name of the node with a pin's current copy, also after it was removed."""
+    return current_copy(snapshot, pin).node_name or pin.node_id
