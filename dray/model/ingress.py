@@ -82,10 +82,30 @@ class IngressRoute:
 
 @dataclass(frozen=True, slots=True)
 class RequestCounts:
-    """Requests that were answered, and those among them that failed: with a status of 5xx."""
+    """Requests that have ended, by outcome.
+
+    Attributes:
+        requests: All of them.
+        errors: Those that failed: a status of 5xx, a gRPC fault of the server, or no response.
+        client_errors: Those that neither failed nor succeeded, such as with a status of 4xx.
+    """
 
     requests: int = 0
     errors: int = 0
+    client_errors: int = 0
+
+    @property
+    def successes(self) -> int:
+        """The requests that succeeded."""
+        return self.requests - self.errors - self.client_errors
+
+    def plus(self, other: RequestCounts) -> RequestCounts:
+        """Return the sum of both."""
+        return RequestCounts(
+            self.requests + other.requests,
+            self.errors + other.errors,
+            self.client_errors + other.client_errors,
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +121,9 @@ class RouteRequests:
         requests: Requests that have ended.
         errors: Those with a status of 5xx; 502 to 504 are the proxy's own when no task answers.
         durations: Requests by how long they took: as many as there are `DURATIONS_S`.
+        silent_errors: Requests that failed without a status of 5xx: the client gave up before the
+            response began, or the gRPC status names a fault of the server.
+        client_errors: Requests with a status of 4xx, or a gRPC status that blames the client.
     """
 
     service: ServiceKey
@@ -109,3 +132,5 @@ class RouteRequests:
     requests: int = 0
     errors: int = 0
     durations: tuple[int, ...] = ()
+    silent_errors: int = 0
+    client_errors: int = 0

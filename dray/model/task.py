@@ -200,6 +200,9 @@ class TaskUsage:
             interval.
         requests_millis: Requests to it through the cluster's proxies, thousandths a second: average
             over the last minute. The leader knows it, not the node.
+        listening_ports: TCP ports on which it accepts connections from others, the lowest 64.
+        has_listening_ports: Whether those were measured.
+        has_replied: It has sent data in an interval in which it accepted a TCP connection.
     """
 
     task_id: TaskId
@@ -212,3 +215,6 @@ class TaskUsage:
     pids: int = 0
     connections_millis: int = 0
     requests_millis: int = 0
+    listening_ports: tuple[int, ...] = ()
+    has_listening_ports: bool = False
+    has_replied: bool = False

@@ -535,6 +535,8 @@ class RouteRequests(_message.Message):
     REQUESTS_FIELD_NUMBER: _builtins.int
     ERRORS_FIELD_NUMBER: _builtins.int
     DURATIONS_FIELD_NUMBER: _builtins.int
+    SILENT_ERRORS_FIELD_NUMBER: _builtins.int
+    CLIENT_ERRORS_FIELD_NUMBER: _builtins.int
     url: _builtins.str
     """The route: "https://shop.example.com/api"."""
     task_id: _builtins.bytes
@@ -543,6 +545,12 @@ class RouteRequests(_message.Message):
     """Requests that have ended."""
     errors: _builtins.int
     """Those with a status of 5xx."""
+    silent_errors: _builtins.int
+    """Requests that failed without a status of 5xx: the client gave up before the response began, or
+    the gRPC status names a fault of the server. Since minor version 8.
+    """
+    client_errors: _builtins.int
+    """Requests with a status of 4xx, or a gRPC status that blames the client. Since minor version 8."""
     @_builtins.property
     def service(self) -> _state_pb2.ServiceKey:
         """The service."""
@@ -560,10 +568,12 @@ class RouteRequests(_message.Message):
         requests: _builtins.int = ...,
         errors: _builtins.int = ...,
         durations: _abc.Iterable[_builtins.int] | None = ...,
+        silent_errors: _builtins.int = ...,
+        client_errors: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["durations", b"durations", "errors", b"errors", "requests", b"requests", "service", b"service", "task_id", b"task_id", "url", b"url"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_errors", b"client_errors", "durations", b"durations", "errors", b"errors", "requests", b"requests", "service", b"service", "silent_errors", b"silent_errors", "task_id", b"task_id", "url", b"url"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

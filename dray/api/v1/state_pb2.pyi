@@ -653,6 +653,9 @@ class TaskUsage(_message.Message):
     PIDS_FIELD_NUMBER: _builtins.int
     CONNECTIONS_MILLIS_FIELD_NUMBER: _builtins.int
     REQUESTS_MILLIS_FIELD_NUMBER: _builtins.int
+    LISTENING_PORTS_FIELD_NUMBER: _builtins.int
+    HAS_LISTENING_PORTS_FIELD_NUMBER: _builtins.int
+    HAS_REPLIED_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task."""
     cpu_millis: _builtins.int
@@ -675,6 +678,14 @@ class TaskUsage(_message.Message):
     """Requests to it through the cluster's proxies, thousandths a second: average over the last minute.
     The leader sets it, not the node.
     """
+    has_listening_ports: _builtins.bool
+    """Whether `listening_ports` was measured."""
+    has_replied: _builtins.bool
+    """It has sent data in an interval in which it accepted a TCP connection."""
+    @_builtins.property
+    def listening_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """TCP ports on which it accepts connections from others, the lowest 64. Since minor version 8."""
+
     def __init__(
         self,
         *,
@@ -688,10 +699,13 @@ class TaskUsage(_message.Message):
         pids: _builtins.int = ...,
         connections_millis: _builtins.int = ...,
         requests_millis: _builtins.int = ...,
+        listening_ports: _abc.Iterable[_builtins.int] | None = ...,
+        has_listening_ports: _builtins.bool = ...,
+        has_replied: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["block_read_bytes", b"block_read_bytes", "block_write_bytes", b"block_write_bytes", "connections_millis", b"connections_millis", "cpu_millis", b"cpu_millis", "memory_bytes", b"memory_bytes", "network_rx_bytes", b"network_rx_bytes", "network_tx_bytes", b"network_tx_bytes", "pids", b"pids", "requests_millis", b"requests_millis", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["block_read_bytes", b"block_read_bytes", "block_write_bytes", b"block_write_bytes", "connections_millis", b"connections_millis", "cpu_millis", b"cpu_millis", "has_listening_ports", b"has_listening_ports", "has_replied", b"has_replied", "listening_ports", b"listening_ports", "memory_bytes", b"memory_bytes", "network_rx_bytes", b"network_rx_bytes", "network_tx_bytes", b"network_tx_bytes", "pids", b"pids", "requests_millis", b"requests_millis", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

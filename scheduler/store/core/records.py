@@ -402,6 +402,9 @@ class CanaryVerdict:
         old_errors: Those of them that had failed.
         new_requests: Requests to the new revision.
         new_errors: Those of them that had failed.
+        step_successes: Its successful requests that had been counted when the step got its share.
+        closed_since_unix_s: Since when a running task of the step has not listened on a port that
+            it needs; 0: all do.
     """
 
     step: int
@@ -412,6 +415,8 @@ class CanaryVerdict:
     old_errors: int = 0
     new_requests: int = 0
     new_errors: int = 0
+    step_successes: int = 0
+    closed_since_unix_s: float = 0.0
 
     @property
     def old_base(self) -> RequestCounts:

@@ -791,6 +791,8 @@ class CanaryVerdict(_message.Message):
     OLD_ERRORS_FIELD_NUMBER: _builtins.int
     NEW_REQUESTS_FIELD_NUMBER: _builtins.int
     NEW_ERRORS_FIELD_NUMBER: _builtins.int
+    STEP_SUCCESSES_FIELD_NUMBER: _builtins.int
+    CLOSED_SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     step: _builtins.int
     """Number of the step, from 1; 0: the steps are over."""
     percent: _builtins.int
@@ -807,6 +809,10 @@ class CanaryVerdict(_message.Message):
     """Requests to the new revision."""
     new_errors: _builtins.int
     """Those of them that had failed."""
+    step_successes: _builtins.int
+    """Successful requests to the new revision that had been counted when the step got its share."""
+    closed_since_unix_s: _builtins.float
+    """Since when a running task of the step has not listened on a port that it needs; 0: all do."""
     def __init__(
         self,
         *,
@@ -818,10 +824,12 @@ class CanaryVerdict(_message.Message):
         old_errors: _builtins.int = ...,
         new_requests: _builtins.int = ...,
         new_errors: _builtins.int = ...,
+        step_successes: _builtins.int = ...,
+        closed_since_unix_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["based_unix_s", b"based_unix_s", "new_errors", b"new_errors", "new_requests", b"new_requests", "old_errors", b"old_errors", "old_requests", b"old_requests", "percent", b"percent", "since_unix_s", b"since_unix_s", "step", b"step"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["based_unix_s", b"based_unix_s", "closed_since_unix_s", b"closed_since_unix_s", "new_errors", b"new_errors", "new_requests", b"new_requests", "old_errors", b"old_errors", "old_requests", b"old_requests", "percent", b"percent", "since_unix_s", b"since_unix_s", "step", b"step", "step_successes", b"step_successes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
