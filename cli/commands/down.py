@@ -60,12 +60,14 @@ async def _remove(
 
     from dray.cli.connection import connected, tell_warnings
     from dray.cli.screen.status_line import StatusLine
+    from dray.cli.storage.removals import compare_volumes, list_volumes
     from dray.cli.views.text import counted
     from dray.cli.wait.removed import until_gone
 
     async with connected(context) as client:
         if services:
             return await _remove_services(client, given, context, project, services)
+        before = await list_volumes(client) if given.volumes and not given.detach else None
         reply = await client.remove_project(project, remove_volumes=given.volumes)
         tell_warnings(context, reply.header)
         if given.detach:
@@ -78,7 +80,13 @@ async def _remove(
         except TimeoutError:
             context.warn(f"project {project} is still being removed after {given.timeout:g} s")
             return ExitCode.TIMED_OUT
-    volumes = f", {counted(len(reply.volumes), 'volume')}" if reply.volumes else ""
+        volumes = ""
+        if before is not None:
+            after = await list_volumes(client)
+            count, notes = compare_volumes(project, reply.volumes, before, after)
+            volumes = f", {counted(count, 'volume')}" if count else ""
+            for note in notes:
+                context.warn(note)
     print(f"project {project}: removed, {counted(reply.tasks, 'task')}{volumes}", file=context.out)
     return ExitCode.CONVERGED
 

@@ -471,7 +471,13 @@ def remove_project(
         record, is_removing=True, undo=None, remove_volumes=remove_volumes or record.remove_volumes
     )
     volumes = record.spec.volumes if remove_volumes else ()
-    names = tuple(sorted(volume.name for volume in volumes if not volume.external))
+    shared = {  # the leader keeps these
+        volume.name
+        for name, other in snapshot.projects.items()
+        if name != project
+        for volume in other.spec.volumes
+    }
+    names = tuple(sorted({volume.name for volume in volumes if not volume.external} - shared))
     reply = RemoveProjectResponse(tasks=tasks, volumes=names)
     services = services_of(snapshot, project, with_runs=True)
     edits = dict.fromkeys(services, ServiceEdit(ChangeKind.REMOVED))

@@ -1,0 +1,56 @@
+"""Tells which volumes the removal of a project has removed, by asking the nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Final
+
+from dray.cli.storage.asking import Found, ask_nodes
+from dray.errors import DrayError
+
+if TYPE_CHECKING:
+    from dray.client import Client
+
+__all__ = ["compare_volumes", "list_volumes"]
+
+TIMEOUT_S: Final = 15.0  # a hung engine must not hold up the removal
+
+
+async def list_volumes(client: Client) -> Found:
+    """Return what the nodes store; a failure does not stop the removal."""
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            return await ask_nodes(client)
+    except TimeoutError:
+        return Found({}, (f"a node did not list its volumes within {TIMEOUT_S:g} s",))
+    except DrayError as error:
+        return Found({}, (error.message,))
+
+
+def compare_volumes(
+    project: str, requested: Collection[str], before: Found, after: Found
+) -> tuple[int, list[str]]:
+    """Return how many of a project's volumes are gone, and a note on each that is not.
+
+    Args:
+        project: The project that was removed with its volumes.
+        requested: Docker's names of the volumes that the scheduler set out to remove.
+        before: What the nodes stored before.
+        after: What they store now. Volumes of a node that is missing in either are not counted.
+    """
+    notes, kept, existed = [], set(), set()
+    for node, storage in after.nodes.items():
+        earlier = before.nodes[node].volumes if node in before.nodes else ()
+        existed |= {volume.name for volume in earlier if volume.project == project}
+        for volume in storage.volumes:
+            if volume.project == project:
+                cause = "another project declares it, or the file no longer does"
+            elif volume.name in requested:
+                cause = "this project did not create it"
+            else:
+                continue
+            kept.add(volume.name)
+            notes.append(f"volume {volume.name} is kept on {node}: {cause}")
+    notes += (f"not all volumes were checked: {line}" for line in after.missing or before.missing)
+    return len(existed - kept), notes
