@@ -414,6 +414,7 @@ class Server:
                     current.planned,
                     current.problems,
                     current.tasks,
+                    replaced=current.replaced.by_service,
                 )
 
         def rounds() -> Rounds:

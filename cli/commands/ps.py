@@ -25,7 +25,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add_project(parser, default="all projects")
     parser.add_argument("-n", "--node", default="", help="only tasks on this node")
-    parser.add_argument("-a", "--all", action="store_true", help="include tasks that have ended")
+    parser.add_argument(
+        "-a",
+        "--all",
+        action="store_true",
+        help="include replaced tasks and containers that have ended",
+    )
     parser.add_argument(
         "-q",
         "--quiet",
@@ -38,7 +43,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "States: pending = not yet assigned to a node; starting; running; unhealthy = "
         "running, but its health check fails; failed = ended, and waits for a restart "
         "or was given up; completed = ended successfully; stopping; unknown = its node "
-        "is not connected to the leader."
+        "is not connected to the leader, or Docker does not respond there; crash-loop = its "
+        "container ended early 3 times in a row and is restarted (in JSON: is_crash_looping); "
+        "replaced = an earlier task of the slot, with -a."
     )
 
 
@@ -61,7 +68,13 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
         project = (project_of if given.quiet else project_if_said)(given, context)
     reply = ask(
         context,
-        lambda client: client.list_tasks(project, services, node=given.node, with_ended=given.all),
+        lambda client: client.list_tasks(
+            project,
+            services,
+            node=given.node,
+            with_ended=given.all,
+            with_history=given.all and not given.quiet,
+        ),
     )
     if reply.header.is_observed is False:
         context.warn("there is no leader, so the state of tasks is unknown")

@@ -16,6 +16,7 @@ from dray.cli.views.text import (
     plain_rollout,
     ports_text,
     requests_text,
+    slots_text,
     word,
 )
 
@@ -51,7 +52,7 @@ class StatusView:
             *(("etcd", _etcd_text(server)) for server in reply.etcd),
             *((("etcd", _TWO_SERVERS),) if len(reply.etcd) == 2 else ()),
             ("nodes", ", ".join(f"{each.count} {word(each.condition)}" for each in reply.nodes)),
-            ("slots", ", ".join(f"{each.count} {word(each.state)}" for each in reply.slots)),
+            ("slots", slots_text(reply.slots)),
             ("last round", self._round()),
         ]
         if reply.orphans:
@@ -106,6 +107,7 @@ class StatusView:
             "etcd": [_etcd_plain(server) for server in reply.etcd],
             "nodes": {word(each.condition): each.count for each in reply.nodes},
             "slots": {word(each.state): each.count for each in reply.slots},
+            "crash_looping": sum(count.crash_looping for count in reply.slots),
             "last_round": None
             if done is None
             else {
@@ -165,7 +167,7 @@ class ExplainView:
         service = self.reply.service
         lines: list[str] = []
         if service is not None:
-            counts = ", ".join(f"{each.count} {word(each.state)}" for each in service.slots)
+            counts = slots_text(service.slots)
             record = service.record
             name = f"{record.project}/{record.spec.name}"
             lines.append(f"{name}: {counts or 'no slots'} of {service.desired}")
@@ -199,11 +201,15 @@ class ExplainView:
     def plain(self) -> object:
         """Return an object with what is pending and what is restarting."""
         service = self.reply.service
+        slots = service.slots if service else ()
         return {
             "project": service.record.project if service else "",
             "service": service.record.spec.name if service else "",
             "is_converged": service.is_converged if service else False,
             "desired": service.desired if service else 0,
+            "restarts": sum(count.restarts for count in slots),
+            "crash_looping": sum(count.crash_looping for count in slots),
+            "problems": list(service.problems) if service else [],
             "scaling": plain_scaling(self.reply.scaling),
             "rollout": plain_rollout(service.rollout) if service else None,
             "pending": plain_pending(self.reply.pending),

@@ -16,6 +16,7 @@ from dray.cli.views.text import (
     plain_ports,
     ports_text,
     reserved_texts,
+    slots_text,
     word,
 )
 
@@ -43,7 +44,7 @@ _FAILED: Final = {
 
 
 def _counts(slots: Sequence[SlotStateCount]) -> str:
-    return ", ".join(f"{each.count} {word(each.state)}" for each in slots) or "nothing"
+    return slots_text(slots) or "nothing"
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,12 +62,15 @@ class ProjectsView:
                 str(each.services),
                 "being removed" if each.is_removing else _counts(each.slots),
                 age(each.updated_unix_s, self.now_s),
+                str(sum(count.restarts for count in each.slots)),
                 ports_text(each.ports[:PORTS_SHOWN_MAX])
                 + (", …" if len(each.ports) > PORTS_SHOWN_MAX else ""),
             )
             for each in self.projects
         )
-        return Table(("PROJECT", "SERVICES", "SLOTS", "CHANGED", "PORTS"), rows, has_notes=True)
+        return Table(
+            ("PROJECT", "SERVICES", "SLOTS", "CHANGED", "RESTARTS", "PORTS"), rows, has_notes=True
+        )
 
     def plain(self) -> object:
         """Return one object a project."""
@@ -80,6 +84,8 @@ class ProjectsView:
                 "updated": instant(each.updated_unix_s),
                 "revision": each.revision,
                 "ports": plain_ports(each.ports),
+                "restarts": sum(count.restarts for count in each.slots),
+                "crash_looping": sum(count.crash_looping for count in each.slots),
             }
             for each in self.projects
         ]

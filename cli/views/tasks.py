@@ -7,12 +7,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import age, instant, plain_ports, ports_text, word
+from dray.cli.views.text import age, instant, plain_ports, ports_text, task_state, word
+from dray.crash_loops import restart_count
 
 if TYPE_CHECKING:
     from dray.views import Task
 
-__all__ = ["TasksView", "container_ids", "revision_of"]
+__all__ = ["TasksView", "container_ids", "restarts_of", "revision_of", "state_text"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +27,7 @@ class TasksView:
         """Return one row a slot."""
         return Table(
             (
-                *("SLOT", "STATE", "NODE", "REV", "SINCE"),
+                *("SLOT", "STATE", "NODE", "REV", "SINCE", "RESTARTS"),
                 *("PORTS", "IMAGE", "ADDRESS", "REASON"),
             ),
             tuple(self._row(task) for task in self.tasks),
@@ -36,18 +37,16 @@ class TasksView:
 
     def _row(self, task: Task) -> tuple[str, ...]:
         slot, observed = task.slot, task.observed
-        state = word(task.state)
-        if observed is not None and observed.health.name == "STARTING":
-            state = f"{state} (starting)"
         return (
             f"{slot.project}/{slot.service}.{slot.slot}",
-            state,
+            state_text(task),
             task.node_name,
             str(revision_of(task) or ""),
             age(observed.since_unix_s, self.now_s) if observed else "",
+            str(restarts_of(task)) if observed else "",
             ports_text(task.ports),
             task.image,
-            observed.address if observed else "",
+            observed.address if observed and not task.is_replaced else "",
             task.reason or _traffic_text(task),
         )
 
@@ -63,8 +62,8 @@ class TasksView:
             "slot": task.slot.slot,
             "task_id": task.task_id or "",
             "node": task.node_name,
-            "state": word(task.state),
-            "health": word(observed.health) if observed else "",
+            "state": task_state(task) if task.is_replaced else word(task.state),
+            "health": word(observed.health) if observed and _is_reported(task) else "",
             "image": task.image,
             "address": observed.address if observed else "",
             "since": instant(observed.since_unix_s) if observed else "",
@@ -74,7 +73,28 @@ class TasksView:
             "revision": revision_of(task),
             "ports": plain_ports(task.ports),
             "traffic_percent": task.traffic_percent,
+            "restarts": restarts_of(task),
+            "is_crash_looping": task.is_crash_looping,
+            "is_replaced": task.is_replaced,
         }
+
+
+def state_text(task: Task) -> str:
+    """Return the state of a task, and that its health check has not succeeded yet."""
+    is_unchecked = task.observed is not None and task.observed.health.name == "STARTING"
+    if is_unchecked and _is_reported(task) and not task.is_crash_looping:
+        return f"{task_state(task)} (starting)"
+    return task_state(task)
+
+
+def restarts_of(task: Task) -> int:
+    """Return how often a task's container ended by itself and was restarted."""
+    return restart_count(task.observed) if task.observed else 0
+
+
+def _is_reported(task: Task) -> bool:
+    """Return whether the report of a task is about the present."""
+    return task.state.name != "UNKNOWN" and not task.is_replaced
 
 
 def _traffic_text(task: Task) -> str:

@@ -10,9 +10,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from dray.model import NodeCapacity, PublishedPort
-    from dray.views import Rollout
+    from dray.views import Rollout, SlotStateCount, Task
 
 __all__ = [
+    "CRASH_LOOP",
     "age",
     "bytes_text",
     "counted",
@@ -24,9 +25,12 @@ __all__ = [
     "ports_text",
     "requests_text",
     "reserved_texts",
+    "slots_text",
+    "task_state",
     "word",
 ]
 
+CRASH_LOOP: Final = "crash-loop"
 _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 _STEPS: Final = ((86_400.0, "d"), (3_600.0, "h"), (60.0, "min"), (1.0, "s"))
 
@@ -34,6 +38,20 @@ _STEPS: Final = ((86_400.0, "d"), (3_600.0, "h"), (60.0, "min"), (1.0, "s"))
 def word(value: enum.Enum | None) -> str:
     """Return an enumeration's value as users write it: lower case; empty for None."""
     return "" if value is None else value.name.lower()
+
+
+def task_state(task: Task) -> str:
+    """Return the state of a task in one word, for people."""
+    if task.is_replaced and task.state.name == "STOPPING":
+        return "replaced"
+    return CRASH_LOOP if task.is_crash_looping else word(task.state)
+
+
+def slots_text(slots: Sequence[SlotStateCount]) -> str:
+    """Return slots by state, "2 running, 1 crash-loop"; empty without any."""
+    counts = [(slot.count - slot.crash_looping, word(slot.state)) for slot in slots]
+    counts.append((sum(slot.crash_looping for slot in slots), CRASH_LOOP))
+    return ", ".join(f"{count} {state}" for count, state in counts if count)
 
 
 def instant(unix_s: float) -> str:

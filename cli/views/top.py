@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import age, bytes_text, cpus, word
+from dray.cli.views.text import age, bytes_text, cpus, task_state, word
 from dray.views import SlotState
 
 if TYPE_CHECKING:
@@ -49,10 +49,8 @@ class TopState:
     def headline(self) -> str:
         """Return the cluster in one line."""
         ready = sum(node.condition.name == "READY" for node in self._nodes.values())
-        states = Counter(task.state for task in self._tasks.values())
-        counts = ", ".join(
-            f"{count} {word(state)}" for state, count in sorted(states.items(), key=_by_name)
-        )
+        states = Counter(task_state(task) for task in self._tasks.values())
+        counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
         return f"{ready} of {len(self._nodes)} nodes ready · {counts or 'no tasks'}"
 
     def use(self) -> str:
@@ -100,16 +98,12 @@ class TopState:
 
     def _rank(self, task: Task) -> tuple[bool, int, SlotKey]:
         used = task.usage.cpu_millis if task.usage is not None else 0
-        return (task.state in _WELL, -used, task.slot)
+        return (task.state in _WELL and not task.is_crash_looping, -used, task.slot)
 
 
 def _share(part: int, whole: int) -> float:
     """Return which part of a whole is used, 0 to 1; 0 when the whole is not known."""
     return min(1.0, part / whole) if whole else 0.0
-
-
-def _by_name(counted: tuple[SlotState, int]) -> str:
-    return word(counted[0])
 
 
 def _put(known: dict[K, V], key: K, value: V, is_deleted: bool) -> None:
@@ -157,7 +151,7 @@ def _task_row(task: Task, now_s: float) -> tuple[str, ...]:
     since = age(task.observed.since_unix_s, now_s) if task.observed else ""
     return (
         f"{slot.project}/{slot.service}.{slot.slot}",
-        word(task.state),
+        task_state(task),
         task.node_name,
         f"{usage.cpu_millis / 10:.1f} %" if usage else "",
         bytes_text(usage.memory_bytes) if usage else "",

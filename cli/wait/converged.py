@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.exit_status import ExitCode
 from dray.cli.settings import OutputFormat
 from dray.cli.views.changes import ChangesView, brief_lines, change_lines
-from dray.cli.views.text import ports_text, requests_text, word
+from dray.cli.views.text import ports_text, requests_text, slots_text
+from dray.cli.wait.crashes import Crashes
 from dray.errors import Unavailable
 from dray.model import JOB_KINDS, DependencyCondition, PublishedPort
 from dray.views import (
@@ -50,6 +51,8 @@ class Outcome(enum.Enum):
     """A rollout stopped after failures and waits for an operator."""
     FAILED = 5
     """A job has ended with a failure, and is not run again."""
+    CRASH_LOOP = 6
+    """A service has kept crashing for as long as it is waited for."""
 
 
 _ENDED: Final = {
@@ -101,9 +104,10 @@ class Progress:
         self._is_promotion = is_promotion
         self._services: dict[str, Service] = {}
         self._told: dict[str, str] = {}
+        self._crashes = Crashes()
 
-    def fold(self, changes: Iterable[ObjectChange]) -> list[str]:
-        """Take changes; return a line for every service that stands otherwise than before."""
+    def fold(self, changes: Iterable[ObjectChange], now_s: float = 0.0) -> list[str]:
+        """Take changes, seen at a monotonic time; return a line for each service that changed."""
         lines: list[str] = []
         for change in changes:
             service = change.service
@@ -111,6 +115,7 @@ class Progress:
                 continue
             name = service.record.spec.name
             self._services[name] = service
+            self._crashes.see(service, now_s)
             line = _line(service)
             alike = _PASSING.sub("", line)
             if self._told.get(name) != alike:
@@ -132,7 +137,7 @@ class Progress:
             for name, outcome in by_name.items()
             if outcome is not Outcome.PENDING or name not in hopeless
         ]
-        for outcome in (Outcome.ROLLED_BACK, Outcome.PAUSED, Outcome.FAILED):
+        for outcome in (Outcome.ROLLED_BACK, Outcome.PAUSED, Outcome.FAILED, Outcome.CRASH_LOOP):
             if outcome in found and Outcome.PENDING not in found:
                 return outcome
         return Outcome.PENDING if Outcome.PENDING in found else Outcome.CONVERGED
@@ -172,6 +177,8 @@ class Progress:
         is_own = rollout is not None and rollout.to_revision >= revision
         if service.is_converged or (is_own and self._is_by_hand(rollout)):
             return Outcome.CONVERGED
+        if self._crashes.is_hopeless(name) and _update_of(service) is None:
+            return Outcome.CRASH_LOOP  # an update has its own failure action
         return Outcome.FAILED if has_ended(service) else Outcome.PENDING
 
     def _is_by_hand(self, rollout: Rollout | None) -> bool:
@@ -205,7 +212,8 @@ class Progress:
         if service is None:
             return Standing(name, 0, 0, "waits", (), Outcome.PENDING)
         rollout = _update_of(service)
-        done, desired = _done(service), service.desired
+        looping = sum(count.crash_looping for count in service.slots if count.state in _DONE)
+        done, desired = _done(service) - looping, service.desired
         if rollout is not None:
             done, desired = rollout.updated, rollout.total
         return Standing(
@@ -223,7 +231,8 @@ class Progress:
         return [
             f"{name}: {problem}"
             for name in sorted(self._wanted)
-            for problem in (self._services[name].problems if name in self._services else ())
+            if name in self._services
+            for problem in (*self._services[name].problems, *self._crashes.warnings(name))
         ]
 
     def failures(self) -> list[str]:
@@ -288,7 +297,7 @@ def _brief(service: Service) -> str:
         return "; ".join(
             filter(None, (_text(service).removesuffix(f" of {service.desired}"), requests))
         )
-    counts = ", ".join(f"{each.count} {word(each.state)}" for each in service.slots)
+    counts = slots_text(service.slots)
     return "  ".join(filter(None, (counts or "nothing to run", ports_text(_ports(service)))))
 
 
@@ -297,13 +306,13 @@ def _ports(service: Service) -> tuple[PublishedPort, ...]:
 
 
 def _text(service: Service) -> str:
-    counts = ", ".join(f"{each.count} {word(each.state)}" for each in service.slots)
+    counts = slots_text(service.slots)
     rollout = service.rollout
     note = f"; {rollout.message}" if rollout is not None and rollout.message else ""
     if service.is_converged:
         idle = "waits for its schedule" if service.record.spec.dray.schedule else "nothing to run"
         return f"converged, {counts or idle}{note}"
-    if service.watched_until_unix_s:
+    if service.watched_until_unix_s and not any(count.restarts for count in service.slots):
         # Nothing is left to do: what is waited for must be said, or it looks like idleness.
         return f"{counts}, watched for {service.record.spec.update.monitor_s:g} s{note}"
     if (update := _update_of(service)) is not None and update.total:
@@ -423,7 +432,7 @@ async def until_ended(
     async for reply in news:
         if reply.is_reset:
             progress.forget()
-        show(progress.fold(reply.changes))
+        show(progress.fold(reply.changes, asyncio.get_running_loop().time()))
         if (outcome := progress.outcome()) is not Outcome.PENDING:
             return outcome
     raise Unavailable("the cluster has stopped reporting on the project")
@@ -449,6 +458,9 @@ def _end(outcome: Outcome, service: str, limit_s: float) -> tuple[ExitCode, str,
                 text,
                 {**again, f"dray restart {service}": ("starts it again unchanged")},
             )
+        case Outcome.CRASH_LOOP:
+            text = f"{service} is in a crash loop; the cluster keeps restarting it"
+            return ExitCode.REFUSED, text, {f"dray explain {service}": "says why", **again}
         case Outcome.ROLLED_BACK:
             text = (
                 f"rolled back: the new revision of {service} failed, and the previous one runs "

@@ -14,7 +14,7 @@ from dray.scheduler.api.core.interfaces import LeaderInfo, LeaderMemory
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.store.mirror import Mirror
-from dray.views import RoundStatus, ServiceScaling
+from dray.views import RoundStatus, ServiceScaling, Task
 
 __all__ = ["SchedulerLeadership"]
 
@@ -39,6 +39,7 @@ class SchedulerLeadership:
         self._planned: StoreRevision | None = None
         self._problems: tuple[str, ...] = ()
         self._tasks: TaskIndex | None = None
+        self._replaced: Mapping[ServiceKey, tuple[Task, ...]] = {}
         self._scaling: Mapping[ServiceKey, ServiceScaling] = {}
         self._changed = asyncio.Event()
 
@@ -75,6 +76,7 @@ class SchedulerLeadership:
         self._planned = None
         self._problems = ()
         self._tasks = None
+        self._replaced = {}
         self._scaling = {}
         self.refresh()
 
@@ -91,6 +93,7 @@ class SchedulerLeadership:
         planned: StoreRevision | None = None,
         problems: tuple[str, ...] | None = None,
         tasks: TaskIndex | None = None,
+        replaced: Mapping[ServiceKey, tuple[Task, ...]] | None = None,
     ) -> None:
         """Publish new reports of nodes, and the results of a round if there was one.
 
@@ -101,6 +104,7 @@ class SchedulerLeadership:
             planned: The store revision that it was planned from.
             problems: The projects and nodes that are left alone, with the reasons.
             tasks: The assigned tasks that it was planned from.
+            replaced: The last tasks that were replaced, by service.
         """
         if self._streams is None:
             return
@@ -110,6 +114,7 @@ class SchedulerLeadership:
         self._planned = self._planned if planned is None else planned
         self._problems = self._problems if problems is None else problems
         self._tasks = self._tasks if tasks is None else tasks
+        self._replaced = self._replaced if replaced is None else replaced
         observations = self._streams.observations
         self._become(
             LeaderMemory(
@@ -125,6 +130,7 @@ class SchedulerLeadership:
                 planned=self._planned,
                 problems=self._problems,
                 tasks=self._tasks,
+                replaced=self._replaced,
                 scaling=self._scaling,
                 unheard=observations.unheard(),
                 traffic=self._streams.traffic(),

@@ -54,6 +54,7 @@ from dray.scheduler.planning.round.failing_projects import FailingProjects
 from dray.scheduler.planning.round.fault_isolation import planned_in_parts
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round
+from dray.scheduler.planning.round.replaced_tasks import ReplacedTasks
 from dray.scheduler.planning.round.run_events import run_events
 from dray.scheduler.planning.round.steps import Step
 from dray.scheduler.planning.round.task_troubles import TaskTroubles, verdict_events
@@ -162,6 +163,7 @@ class Rounds:
         self._dirty = DirtyProjects()
         self._aside = FailingProjects()
         self._troubles = TaskTroubles()
+        self.replaced = ReplacedTasks()
         self._problems: tuple[str, ...] = ()
         self._full_at_s = 0.0  # when all projects are due; infinite: they are being planned
         self._full_took_s = 0.0
@@ -388,6 +390,7 @@ class Rounds:
         outcome.revisions.update(dict.fromkeys(batch.keys, answer.revision))
         outcome.steps += batch.steps
         self._metrics.observe_tasks(**_counts(batch.steps))
+        self.replaced.note(planned.snapshot, planned.observed, batch.steps, self._clock.unix_s())
         for step in batch.steps:
             outcome.pins.update({VolumeKey(p.project, p.volume): p for _, p in step.pins})
         written = [replace(each, mod_revision=answer.revision) for each in batch.assignments]

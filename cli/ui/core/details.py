@@ -10,7 +10,7 @@ from dray.cli.ui.core.lists import (
     node_tone,
     service_state,
     slots_state,
-    state_tone,
+    task_tone,
 )
 from dray.cli.ui.core.places import Kind
 from dray.cli.ui.core.spans import Line, Span, Tone, wrapped
@@ -23,6 +23,7 @@ from dray.cli.views.text import (
     instant,
     ports_text,
     reserved_texts,
+    task_state,
     word,
 )
 from dray.views import Job, Node, Project, Service, SlotState, Task
@@ -138,8 +139,8 @@ _Said = list[tuple[str, Tone]]
 
 def _task(task: Task, now_s: float) -> _Said:
     observed = task.observed
-    head = word(task.state)
-    if observed is not None:
+    head = task_state(task)
+    if observed is not None and not task.is_crash_looping:
         since = age(observed.since_unix_s, now_s)
         head += f" for {since}" if since else ""
     if task.node_name:
@@ -150,7 +151,7 @@ def _task(task: Task, now_s: float) -> _Said:
         head += f", attempt {observed.attempt}"
     if observed is not None and observed.exit_code is not None:
         head += f", exit code {observed.exit_code}"
-    tone = state_tone(task.state)
+    tone = task_tone(task)
     facts = [f"image {task.image}" if task.image else ""]
     revision = task.runs_revision or task.service_revision
     facts.append(f"revision {revision}" if revision else "")

@@ -14,7 +14,8 @@ from dray.cli.ui.core.spans import Tone
 from dray.cli.ui.core.usage import Use
 from dray.cli.views.jobs import JobsView
 from dray.cli.views.tables import Table
-from dray.cli.views.text import age, bytes_text, counted, cpus, ports_text, word
+from dray.cli.views.tasks import restarts_of, state_text
+from dray.cli.views.text import CRASH_LOOP, age, bytes_text, counted, cpus, ports_text, word
 from dray.views import SlotState
 
 if TYPE_CHECKING:
@@ -39,6 +40,7 @@ __all__ = [
     "service_state",
     "slots_state",
     "state_tone",
+    "task_tone",
     "volume_entries",
 ]
 
@@ -130,13 +132,21 @@ def state_tone(state: SlotState) -> Tone:
     return _TONES.get(state, Tone.PASSING)
 
 
+def task_tone(task: Task) -> Tone:
+    """Return what the state of a task means."""
+    return Tone.BAD if task.is_crash_looping else state_tone(task.state)
+
+
 def is_well(task: Task) -> bool:
     """Return whether nothing need be done about a task."""
-    return state_tone(task.state) is Tone.GOOD
+    return task_tone(task) is Tone.GOOD
 
 
 def slots_state(slots: Sequence[SlotStateCount]) -> tuple[str, Tone]:
     """Return the worst state of some slots, and how many are in it if others are well."""
+    if looping := sum(count.crash_looping for count in slots):
+        is_all = looping == sum(count.count for count in slots)
+        return CRASH_LOOP if is_all else f"{looping} {CRASH_LOOP}", Tone.BAD
     counts = {each.state: each.count for each in slots if each.count}
     worst = next((state for state in _WORST if state in counts), None)
     if worst is None:
@@ -171,14 +181,11 @@ def _node_state(node: Node) -> str:
 
 def _running(slots: Iterable[SlotStateCount]) -> int:
     well = (SlotState.RUNNING, SlotState.COMPLETED)
-    return sum(each.count for each in slots if each.state in well)
+    return sum(each.count - each.crash_looping for each in slots if each.state in well)
 
 
-def _task_state(task: Task) -> str:
-    observed = task.observed
-    if observed is not None and observed.health.name == "STARTING":
-        return f"{word(task.state)} (starting)"
-    return word(task.state)
+def _restarts(slots: Iterable[SlotStateCount]) -> int:
+    return sum(count.restarts for count in slots)
 
 
 # --- columns ---
@@ -232,15 +239,16 @@ _TASKS: Final = (
     Column("SLOT", lambda each, _: each.name, lambda each: each.value.slot),
     Column(
         "STATE",
-        lambda each, _: _task_state(each.value),
-        lambda each: _WORST.index(each.value.state),
-        tone=lambda each: state_tone(each.value.state),
+        lambda each, _: state_text(each.value),
+        lambda each: -1 if each.value.is_crash_looping else _WORST.index(each.value.state),
+        tone=lambda each: task_tone(each.value),
     ),
     Column(
         "NODE", lambda each, _: each.value.node_name, lambda each: natural(each.value.node_name)
     ),
     *_USE,
     _since("SINCE", lambda task: task.observed.since_unix_s if task.observed else 0.0, spare=5),
+    _count("RESTARTS", lambda task: str(restarts_of(task)), restarts_of, 7),
     _text("REV", lambda task: str(task.runs_revision or task.service_revision or ""), spare=7),
     _text("ADDRESS", lambda task: task.observed.address if task.observed else "", spare=8),
     _text("IMAGE", lambda task: task.image, spare=9),
@@ -256,6 +264,7 @@ _SERVICES: Final = (
     ),
     _count("RUNS", lambda it: f"{_running(it.slots)}/{it.desired}", lambda it: _running(it.slots)),
     *_USE,
+    _count("RESTARTS", lambda it: str(_restarts(it.slots)), lambda it: _restarts(it.slots), 8),
     _count("REV", lambda it: str(it.record.revision), lambda it: it.record.revision, 6),
     _since("CHANGED", lambda service: service.record.created_unix_s, spare=8),
     _text("PORTS", lambda service: ports_text(service.record.spec.ports), spare=9),

@@ -27,6 +27,7 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Final, TypeAlias
 
+from dray.crash_loops import after_run
 from dray.model import (
     ASLEEP_UNTIL_UNIX_S,
     TERMINAL_ATTEMPT_STATES,
@@ -318,6 +319,8 @@ class TaskState:
         next_attempt_unix_s: When the next attempt is due; 0: none is.
         deadline_at_s: When starting has taken too long, monotonic; None: no limit now.
         remark: Settings that the machine does not support; empty: none.
+        restarts_total: How often a container ended by itself and was restarted.
+        short_runs_s: How long the last containers ran that ended early (`dray.crash_loops`).
     """
 
     task_id: TaskId
@@ -342,6 +345,8 @@ class TaskState:
     next_attempt_unix_s: float = 0.0
     deadline_at_s: float | None = None
     remark: str = ""
+    restarts_total: int = 0
+    short_runs_s: tuple[float, ...] = ()
 
     @property
     def is_ended(self) -> bool:
@@ -545,6 +550,7 @@ def _asleep(state: TaskState, now: Now) -> TaskState:
     return replace(
         _enter(state, _Attempt.COMPLETED, now, _ASLEEP),
         failures=0,
+        short_runs_s=(),
         deadline_at_s=None,
         wait_until_at_s=math.inf,
         next_attempt_unix_s=ASLEEP_UNTIL_UNIX_S,
@@ -720,8 +726,14 @@ def _over(
     ends = ends_in_window(rules.restart, state.ends_unix_s, now.unix_s)
     if is_own:
         ends = (*ends, now.unix_s)[-ENDS_KEPT_MAX:]
+    has_crashed = is_own and to is not _Attempt.REJECTED
+    runs_s = after_run(state.short_runs_s, ran_s, is_success=to is _Attempt.COMPLETED)
     ended = replace(
-        _enter(state, to, now, reason), ends_unix_s=ends, failures=failures, deadline_at_s=None
+        _enter(state, to, now, reason),
+        ends_unix_s=ends,
+        failures=failures,
+        deadline_at_s=None,
+        short_runs_s=runs_s if has_crashed else (),
     )
     if not state.is_wanted:
         return ended
@@ -743,6 +755,7 @@ def _over(
                 ended,
                 wait_until_at_s=now.at_s + pause_s,
                 next_attempt_unix_s=now.unix_s + pause_s,
+                restarts_total=state.restarts_total + has_crashed,
             )
 
 
@@ -760,6 +773,8 @@ def _next_attempt(state: TaskState, event: Event, _rules: TaskRules, now: Now) -
         since_unix_s=now.unix_s,
         ends_unix_s=state.ends_unix_s,
         failures=state.failures,
+        restarts_total=state.restarts_total,
+        short_runs_s=state.short_runs_s,
     )
 
 
@@ -830,4 +845,6 @@ def attempt_report(state: TaskState) -> AttemptReport:
         restarts=len(state.ends_unix_s),
         next_attempt_unix_s=state.next_attempt_unix_s,
         image_digest=state.image_digest,
+        restarts_total=state.restarts_total,
+        short_runs_s=state.short_runs_s,
     )

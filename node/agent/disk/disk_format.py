@@ -238,6 +238,8 @@ def _task_fields(state: TaskState) -> dict[str, Any]:
         "ends_unix_s": list(state.ends_unix_s),
         "is_timed": state.deadline_at_s is not None,
         "remark": state.remark,
+        "restarts_total": state.restarts_total,
+        "short_runs_s": list(state.short_runs_s),
     }
 
 
@@ -252,7 +254,9 @@ def _task_state(fields: Mapping[str, Any]) -> TaskState:
         health=Health[fields["health"]],
         ends_unix_s=tuple(float(at) for at in fields["ends_unix_s"]),
         deadline_at_s=0.0 if fields["is_timed"] else None,
-        remark=str(fields.get("remark") or ""),  # missing in files of older versions
+        remark=str(fields.get("remark") or ""),  # this and the next are missing in older files
+        restarts_total=int(fields.get("restarts_total") or 0),
+        short_runs_s=tuple(float(ran_s) for ran_s in fields.get("short_runs_s") or ()),
     )
     return replace(base, **{name: fields[name] for name in _SAME})
 

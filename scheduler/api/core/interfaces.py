@@ -38,6 +38,7 @@ from dray.views import (
     ServiceScaling,
     StorageAnswer,
     StorageRemoved,
+    Task,
     UsageHistory,
 )
 
@@ -94,6 +95,7 @@ class LeaderMemory:
         tasks: The assigned tasks that its last plan was made from; None: none yet. Never updated.
         scaling: How services are scaled automatically.
         traffic: What the cluster's proxies answered in the last minute.
+        replaced: The last tasks that were replaced in its term, by service, newest first.
     """
 
     observed: Observed
@@ -112,6 +114,7 @@ class LeaderMemory:
     scaling: Mapping[ServiceKey, ServiceScaling] = field(default_factory=dict)
     unheard: frozenset[NodeId] = frozenset()
     traffic: TrafficRates = field(default_factory=TrafficRates)
+    replaced: Mapping[ServiceKey, tuple[Task, ...]] = field(default_factory=dict)
 
 
 class Leadership(Protocol):

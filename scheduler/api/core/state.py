@@ -2,7 +2,7 @@
 
 Observations come from the leader alone: without one every task is *unknown*, never "not running".
 Reports of a node that has lost its stream are outdated, so its tasks are unknown as well, with the
-node's condition as the reason.
+node's condition as the reason. So are those of a node whose Docker Engine does not respond.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
+from dray.crash_loops import is_looping, restart_count, stable_after_s
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
@@ -42,6 +43,7 @@ from dray.node_messages import PullProgress
 from dray.scheduler.api.core.canary import canary_message, canary_status, traffic_percent
 from dray.scheduler.api.core.drain_blockers import drain_blockers
 from dray.scheduler.api.core.interfaces import LeaderMemory
+from dray.scheduler.api.core.task_warnings import crash_warning, node_warning, why_outdated
 from dray.scheduler.planning.reconcile import AssignedTask, NodeObservation, TaskIndex
 from dray.scheduler.store.core.keys import node_key, project_key, service_key
 from dray.scheduler.store.core.records import JobVerdict
@@ -79,6 +81,7 @@ _CONDITION_TEXTS: Final[Mapping[NodeCondition, str]] = {
 }
 _MAY_END: Final = frozenset({RestartCondition.NONE, RestartCondition.ON_FAILURE})
 _COUNTED: Final = frozenset({ServiceModeKind.REPLICATED, ServiceModeKind.REPLICATED_JOB})
+_Counted = tuple[SlotState, bool, AttemptReport | None]  # with whether it is in a crash loop
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,14 +120,38 @@ class State:
             task.epoch,
             record.spec.task.container.image.reference if record else "",
             report,
-            reason,
+            self._with_warnings(held, report, state, reason),
             task.stop,
             usage,
             self._runs_revision(task),
             record.spec.ports if record else (),
             traffic_percent(self.snapshot, task.slot.service_key, task.service_revision),
             is_unheard=self.memory is not None and held.node_id in self.memory.unheard,
+            is_crash_looping=self._is_looping(held, report, state),
         )
+
+    def _is_looping(
+        self, held: AssignedTask, report: AttemptReport | None, state: SlotState
+    ) -> bool:
+        if report is None or not report.short_runs_s or held.task.stop:
+            return False
+        return state is not SlotState.UNKNOWN and is_looping(report, self.now_unix_s)
+
+    def _with_warnings(
+        self, held: AssignedTask, report: AttemptReport | None, state: SlotState, reason: str
+    ) -> str:
+        """Return the reason of a task with its recent crashes, and what is wrong with its node."""
+        if self.memory is None or report is None or held.task.stop or state is SlotState.UNKNOWN:
+            return reason
+        if report.short_runs_s and (state is SlotState.RUNNING or not reason):
+            earlier = self.memory.earlier.get(held.task.task_id, ())
+            reason = crash_warning(report, earlier, self.now_unix_s) or reason
+        record = self.snapshot.services.get(held.task.slot.service_key)
+        node, observation = self.snapshot.nodes.get(held.node_id), self._observation(held.node_id)
+        if record is None or node is None or observation is None:
+            return reason
+        warning = node_warning(record.spec, node, observation)
+        return f"{reason}; {warning}" if reason and warning else reason or warning
 
     def _usage(self, task_id: TaskId) -> TaskUsage | None:
         """Return what a task uses, with the requests that proxies bring it."""
@@ -200,18 +227,24 @@ class State:
 
     def slot_states(self, keys: Iterable[ServiceKey]) -> Counter[SlotState]:
         """Return the number of slots of some services in each state, as `tasks_of` reports them."""
-        counts: Counter[SlotState] = Counter()
-        for key in keys:
-            live = set()
-            for held in self.index.of_service(key):
-                if not held.task.stop:
-                    live.add(held.task.slot.slot)
-                if not self._is_over(held):
-                    counts[self._slot_state(held, self._report(held))[0]] += 1
-            vacant = (number for number in self._wanted(key) if number not in live)
-            for number in vacant:
-                counts[self._vacant(SlotKey(key.project, key.service, number)).state] += 1
-        return counts
+        return Counter({count.state: count.count for count in self._count_slots(keys)})
+
+    def _count_slots(self, keys: Iterable[ServiceKey]) -> tuple[SlotStateCount, ...]:
+        return _counts(slot for key in keys for slot in self._slots_to_count(key))
+
+    def _slots_to_count(self, key: ServiceKey) -> Iterator[_Counted]:
+        """Yield what `tasks_of` would, without the cost of making its replies."""
+        live = set()
+        for held in self.index.of_service(key):
+            if not held.task.stop:
+                live.add(held.task.slot.slot)
+            if not self._is_over(held):
+                report = self._report(held)
+                state = self._slot_state(held, report)[0]
+                yield state, self._is_looping(held, report, state), report
+        for number in self._wanted(key):
+            if number not in live:
+                yield self._vacant(SlotKey(key.project, key.service, number)).state, False, None
 
     def _wanted(self, key: ServiceKey) -> Iterable[int]:
         """Return the slots that a service should have.
@@ -301,6 +334,10 @@ class State:
         observation = self._observation(held.node_id)
         if observation is None or observation.condition not in _LIVE_STREAM:
             return SlotState.UNKNOWN, self._condition_text(held.node_id, observation)
+        if observation.faults or observation.unread:
+            node = self.snapshot.nodes.get(held.node_id)
+            if why := why_outdated(node.name if node else held.node_id, observation):
+                return SlotState.STOPPING if held.task.stop else SlotState.UNKNOWN, why
         if held.task.stop:
             return SlotState.STOPPING, report.reason if report else ""
         if report is None:
@@ -351,7 +388,7 @@ class State:
         others = (*drain_blockers(self.snapshot, self.memory, tasks), *unpublished)
         return Service(
             record,
-            _counts(task.state for task in tasks),
+            _counts((task.state, task.is_crash_looping, task.observed) for task in tasks),
             self._desired(key, tasks),
             # A rollout may be rolled back until the leader has completed it.
             converged_unix_s <= self.now_unix_s and not is_rolling and is_published,
@@ -498,21 +535,24 @@ class State:
         """Return from when on a task counts as stable.
 
         A task with a health check is stable once that has succeeded, any other one after
-        `monitor_s`. If its start is in the future, the leader's clock was set back: then a task is
-        stable at once unless it has restarted.
+        `monitor_s`. After a crash it has to outlast its last runs as well. If its start is in the
+        future, the leader's clock was set back: then a task is stable at once unless it has
+        restarted.
         """
         report = task.observed
-        if report is None or report.health is Health.HEALTHY or task.state is SlotState.COMPLETED:
+        if report is None or task.state is SlotState.COMPLETED:
             return 0.0
+        watch_s = stable_after_s(report.short_runs_s)
+        if report.health is Health.HEALTHY:
+            return report.started_unix_s + watch_s if watch_s else 0.0
         if report.started_unix_s > self.now_unix_s + monitor_s:
             return NEVER if report.restarts else 0.0
-        return report.started_unix_s + monitor_s
+        return report.started_unix_s + max(monitor_s, watch_s)
 
     def project(self, name: str) -> Project:
         """Return the summary of a project; it must exist."""
         record = self.snapshot.projects[name]
         keys = self.keys_of(name)
-        states = self.slot_states(keys)
         records = [self.snapshot.services[key] for key in keys if key in self.snapshot.services]
         ports = itertools.chain.from_iterable(record.spec.ports for record in records)
         return Project(
@@ -521,7 +561,7 @@ class State:
             record.created_unix_s,
             record.updated_unix_s,
             len(records),
-            _counted(states),
+            self._count_slots(keys),
             record.is_removing,
             tuple(itertools.islice(ports, PORTS_MAX)),
         )
@@ -533,7 +573,7 @@ class State:
 
     def slot_counts(self) -> tuple[SlotStateCount, ...]:
         """Return the number of slots of the cluster in each state that occurs."""
-        return _counted(self.slot_states(self.keys_of()))
+        return self._count_slots(self.keys_of())
 
     # --- nodes ---
 
@@ -650,7 +690,8 @@ def _is_as_asked(task: Task, record: ServiceRecord) -> bool:
 def _problems(tasks: list[Task]) -> tuple[str, ...]:
     """Return the reasons of slots that are not as they should be, most frequent first."""
     fine = (SlotState.COMPLETED, SlotState.STOPPING)
-    reasons = Counter(task.reason for task in tasks if task.state not in fine and task.reason)
+    troubled = (task for task in tasks if task.state not in fine or task.is_crash_looping)
+    reasons = Counter(task.reason for task in troubled if task.reason)
     reasons[UNCHECKED] = sum(
         task.state is SlotState.RUNNING and not _is_well(task) for task in tasks
     )
@@ -674,9 +715,17 @@ def _pull_text(pull: PullProgress) -> str:
     return f"pulling {_tag(pull)}: {done} MB" if done else f"pulling {_tag(pull)}"
 
 
-def _counts(states: Iterable[SlotState]) -> tuple[SlotStateCount, ...]:
-    return _counted(Counter(states))
-
-
-def _counted(counts: Counter[SlotState]) -> tuple[SlotStateCount, ...]:
-    return tuple(SlotStateCount(state, counts[state]) for state in SlotState if counts[state])
+def _counts(slots: Iterable[_Counted]) -> tuple[SlotStateCount, ...]:
+    counts: Counter[SlotState] = Counter()
+    looping: Counter[SlotState] = Counter()
+    restarts: Counter[SlotState] = Counter()
+    for state, is_crash_looping, report in slots:
+        counts[state] += 1
+        if report is not None and (report.restarts or report.restarts_total):
+            looping[state] += is_crash_looping
+            restarts[state] += restart_count(report)
+    return tuple(
+        SlotStateCount(state, counts[state], looping[state], restarts[state])
+        for state in SlotState
+        if counts[state]
+    )

@@ -37,6 +37,7 @@ from dray.scheduler.api.core.lookup import (
     revisions_of,
 )
 from dray.scheduler.api.core.state import State, ports_bytes
+from dray.scheduler.api.core.task_history import task_history
 from dray.scheduler.api.reads.paging import Page, Pages
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.damage import told_of
@@ -58,6 +59,7 @@ from dray.views import (
     ListTasksResponse,
     SchedulerStatus,
     SlotStateCount,
+    Task,
 )
 
 __all__ = ["Reads"]
@@ -251,10 +253,13 @@ class Reads:
         page = self.page(
             request,
             lambda state: _tasks(state, request),
-            lambda state, each: ports_bytes(state.ports_of(each)),
+            lambda state, each: 0 if isinstance(each, Task) else ports_bytes(state.ports_of(each)),
         )
         usage = request.with_usage
-        tasks = tuple(page.state.task_of(each, with_usage=usage) for each in page.items)
+        tasks = tuple(
+            each if isinstance(each, Task) else page.state.task_of(each, with_usage=usage)
+            for each in page.items
+        )
         return Answer(ListTasksResponse(tasks=tasks, next_page_token=page.next_token), page.state)
 
     # --- nodes ---
@@ -338,8 +343,10 @@ def _address(text: str) -> HostPort | None:
     return parse_host_port(text) if text else None
 
 
-def _tasks(state: State, request: cluster_pb2.ListTasksRequest) -> Iterator[AssignedTask | SlotKey]:
-    """Yield tasks, and slots without one, one by one: a page takes as many as it needs."""
+def _tasks(
+    state: State, request: cluster_pb2.ListTasksRequest
+) -> Iterator[AssignedTask | SlotKey | Task]:
+    """Yield tasks, slots without one and history, one by one: a page takes as many as it needs."""
     if request.project:
         find_project(state.snapshot, request.project)
     keys, wanted = state.keys_of(request.project), frozenset(request.services)
@@ -350,9 +357,20 @@ def _tasks(state: State, request: cluster_pb2.ListTasksRequest) -> Iterator[Assi
     for key in keys:
         if wanted and key.service not in wanted:
             continue
-        for each in state.slots_of(key, with_ended=request.with_ended):
-            if node_id is None or (isinstance(each, AssignedTask) and each.node_id == node_id):
+        items: list[AssignedTask | SlotKey | Task] = [
+            *state.slots_of(key, with_ended=request.with_ended)
+        ]
+        if request.with_history:
+            items = sorted((*items, *task_history(state, key)), key=_slot_of)
+        for each in items:
+            if node_id is None or (not isinstance(each, SlotKey) and each.node_id == node_id):
                 yield each
+
+
+def _slot_of(item: AssignedTask | SlotKey | Task) -> SlotKey:
+    if isinstance(item, SlotKey):
+        return item
+    return item.slot if isinstance(item, Task) else item.task.slot
 
 
 def _events(state: State, request: cluster_pb2.ListEventsRequest) -> Iterator[Event]:

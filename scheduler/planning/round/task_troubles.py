@@ -1,9 +1,10 @@
 """Makes events of failures that nodes reported, and of updates and jobs that failed.
 
-A task that failed, was refused by its engine, or cannot get its image; an update that was stopped
-or rolled back; a job that has failed. Each event contains the node's message, which ends in the
-last output of what failed. So that a crash loop does not hide other events, tasks of one service
-with the same trouble are reported together, and again only after pauses that double.
+A task that failed, is in a crash loop, was refused by its engine, or cannot get its image; an
+update that was stopped or rolled back; a job that has failed. Each event contains the node's
+message, which ends in the last output of what failed. So that a crash loop does not hide other
+events, tasks of one service with the same trouble are reported together, and again only after
+pauses that double.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from dray.crash_loops import LOOP_RUNS
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -46,6 +48,7 @@ class _Kind(enum.Enum):
     REJECTED = "task refused"
     IMAGE = "image not pulled"
     UNHEALTHY = "task unhealthy"
+    CRASH_LOOP = "crash loop"
 
 
 _SAID: Final[Mapping[_Kind, str]] = {
@@ -53,6 +56,7 @@ _SAID: Final[Mapping[_Kind, str]] = {
     _Kind.REJECTED: "was refused by the engine",
     _Kind.IMAGE: "has no image yet",
     _Kind.UNHEALTHY: "is unhealthy",
+    _Kind.CRASH_LOOP: "is in a crash loop",
 }
 
 
@@ -89,12 +93,13 @@ class TaskTroubles:
         found: dict[tuple[ServiceKey, _Kind], list[tuple[SlotKey, AttemptReport]]] = {}
         for task_id in changed_keys(before, attempts):
             report = attempts.get(task_id)
-            kind = None if report is None else _kind(report)
-            if report is None or kind is None or _is_known(before.get(task_id), report, kind):
+            if report is None:
                 continue
-            slot = slot_of(task_id)
-            if slot is not None:
-                found.setdefault((slot.service_key, kind), []).append((slot, report))
+            for kind in _kinds(report):
+                if _is_known(before.get(task_id), report, kind):
+                    continue
+                if (slot := slot_of(task_id)) is not None:
+                    found.setdefault((slot.service_key, kind), []).append((slot, report))
         for (service, kind), members in found.items():
             if self._is_due(service, kind, now_s):
                 yield _event(kind, members)
@@ -115,6 +120,14 @@ class TaskTroubles:
         return True
 
 
+def _kinds(report: AttemptReport) -> tuple[_Kind, ...]:
+    """Return the troubles of a task; a crash loop is reported when one of its containers ends."""
+    kind = _kind(report)
+    kinds = () if kind is None else (kind,)
+    is_loop = len(report.short_runs_s) >= LOOP_RUNS and report.next_attempt_unix_s > 0
+    return (*kinds, _Kind.CRASH_LOOP) if is_loop else kinds
+
+
 def _kind(report: AttemptReport) -> _Kind | None:
     """Return the trouble of a task, or None."""
     match report.state:
@@ -132,7 +145,7 @@ def _kind(report: AttemptReport) -> _Kind | None:
 
 def _is_known(last: AttemptReport | None, now: AttemptReport, kind: _Kind) -> bool:
     """Return whether the last report had the same trouble of the same attempt."""
-    return last is not None and last.attempt == now.attempt and _kind(last) is kind
+    return last is not None and last.attempt == now.attempt and kind in _kinds(last)
 
 
 def _event(kind: _Kind, members: list[tuple[SlotKey, AttemptReport]]) -> EventDraft:

@@ -42,6 +42,7 @@ __all__ = [
     "suits",
     "tolerates",
     "wanted_platforms",
+    "why_unsuited",
 ]
 
 AttributeReader: TypeAlias = Callable[[PlacementNode], str | None]
@@ -106,14 +107,24 @@ def suits(spec: ServiceSpec, record: NodeRecord, info: NodeInfo, *, has_task: bo
         has_task: It runs there already: then only a taint NO_EXECUTE counts, and nothing that is
             unknown while the node's engine is away.
     """
-    constraints: Collection[PlacementConstraint] = spec.placement.constraints
     if spec.task.container.placeholders and not (has_task or info.knows_placeholders):
         return False
     if spec.dray.singleton and not (has_task or info.guards_singletons):
         return False
+    return not why_unsuited(spec, record, info, has_task=has_task)
+
+
+def why_unsuited(
+    spec: ServiceSpec, record: NodeRecord, info: NodeInfo, *, has_task: bool = True
+) -> str:
+    """Return the first constraint, platform or taint that rules a node out; empty: none does.
+
+    The text follows the node's name. The arguments are those of `suits`.
+    """
+    constraints: Collection[PlacementConstraint] = spec.placement.constraints
     wanted = wanted_platforms(spec)
     if not (constraints or record.taints or wanted):
-        return True  # nearly all services, on nearly all nodes
+        return ""  # nearly all services, on nearly all nodes
     taints = tuple(
         each for each in record.taints if not has_task or each.effect is TaintEffect.NO_EXECUTE
     )
@@ -130,11 +141,17 @@ def suits(spec: ServiceSpec, record: NodeRecord, info: NodeInfo, *, has_task: bo
     if has_task and not info.engine_version:  # it tells the platform, and has labels
         wanted = []
         constraints = [each for each in constraints if not _is_of_engine(each)]
-    return (
-        all(_holds(each, node) for each in constraints)
-        and all(fits_platform(info.platform, each) for each in wanted)
-        and tolerates(spec.dray.tolerations, taints)
-    )
+    for constraint in constraints:
+        if not _holds(constraint, node):
+            op = "==" if constraint.op is ConstraintOp.EQUAL else "!="
+            return f"does not meet the constraint {constraint.key} {op} {constraint.value}"
+    for platforms in wanted:
+        if not fits_platform(info.platform, platforms):
+            return f"does not have the platform {' or '.join(platforms)}"
+    for taint in taints:
+        if not tolerates(spec.dray.tolerations, (taint,)):
+            return f"has the taint {taint.key}, which the service does not tolerate"
+    return ""
 
 
 def may_suit(spec: ServiceSpec, record: NodeRecord) -> bool:

@@ -1,0 +1,61 @@
+"""Decides when a task is in a crash loop, and how long it is watched after a crash. Pure.
+
+A node records how long the last containers of a task ran that ended early one after another
+(`short_runs_s`): by an exit, an OOM kill or a failed health check. The task counts as stable again
+once its container has clearly outlasted those runs. Until then it is in a crash loop if there were
+`LOOP_RUNS` of them.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dray.model import AttemptReport, AttemptState
+
+__all__ = ["LOOP_RUNS", "after_run", "is_looping", "restart_count", "stable_after_s"]
+
+LOOP_RUNS: Final = 3
+SHORT_RUN_MAX_S: Final = 600.0  # Kubernetes resets its back-off after the same time
+# Workers exit with 0 on purpose after some minutes of work, to free their memory.
+SHORT_SUCCESS_MAX_S: Final = 60.0
+STARTUP_CRASH_MAX_S: Final = 30.0  # a single crash after a longer run is not watched
+STREAK_MIN_S: Final = 60.0  # a shorter run never ends a streak
+WATCH_MIN_S: Final = 10.0
+WATCH_FACTOR: Final = 1.5
+WATCH_MARGIN_S: Final = 3.0
+
+
+def after_run(runs_s: tuple[float, ...], ran_s: float, *, is_success: bool) -> tuple[float, ...]:
+    """Return a task's short runs after its container has ended by itself."""
+    if ran_s >= (SHORT_SUCCESS_MAX_S if is_success else SHORT_RUN_MAX_S):
+        return ()
+    if ran_s > max(STREAK_MIN_S, _outlasted_s(max(runs_s, default=0.0))):
+        runs_s = ()  # it had recovered
+    return (*runs_s, max(0.0, ran_s))[-LOOP_RUNS:]
+
+
+def stable_after_s(runs_s: tuple[float, ...]) -> float:
+    """Return how long a container has to run after these short runs; 0: it is not watched."""
+    if not runs_s or (len(runs_s) == 1 and runs_s[0] > STARTUP_CRASH_MAX_S):
+        return 0.0
+    # The first run of a streak may be long, when a dependency has just failed.
+    return _outlasted_s(max(runs_s[1:] or runs_s))
+
+
+def is_looping(report: AttemptReport, now_unix_s: float) -> bool:
+    """Return whether a task is in a crash loop; one that is not restarted any more is not."""
+    if len(report.short_runs_s) < LOOP_RUNS:
+        return False
+    if report.state > AttemptState.STOPPING:
+        return report.next_attempt_unix_s > 0
+    stable_unix_s = report.started_unix_s + stable_after_s(report.short_runs_s)
+    return not report.started_unix_s or now_unix_s < stable_unix_s
+
+
+def restart_count(report: AttemptReport) -> int:
+    """Return how often a task was restarted; older nodes count only within the policy's window."""
+    return max(report.restarts_total, min(report.restarts, report.attempt - 1))
+
+
+def _outlasted_s(ran_s: float) -> float:
+    return max(WATCH_MIN_S, WATCH_FACTOR * ran_s + WATCH_MARGIN_S)

@@ -1,0 +1,47 @@
+"""Lists what came before the current tasks of a service, for `dray ps -a`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from dray.model import AttemptReport, AttemptState, ServiceKey
+from dray.scheduler.api.core.state import State
+from dray.views import SlotState, Task
+
+__all__ = ["task_history"]
+
+ATTEMPTS_MAX: Final = 4  # earlier containers of one task
+_STATES: Final = {
+    AttemptState.COMPLETED: SlotState.COMPLETED,
+    AttemptState.FAILED: SlotState.FAILED,
+    AttemptState.REJECTED: SlotState.FAILED,
+}
+
+
+def task_history(state: State, key: ServiceKey) -> list[Task]:
+    """Return earlier containers of current tasks, then replaced tasks; each newest first."""
+    if state.memory is None:
+        return []
+    assigned = state.index.of_service(key)
+    attempts = [
+        _earlier_container(state.task(held), report)
+        for held in assigned
+        for report in state.memory.earlier.get(held.task.task_id, ())[:ATTEMPTS_MAX]
+    ]
+    current = {held.task.task_id for held in assigned}  # the snapshot may lag behind the leader
+    replaced = state.memory.replaced.get(key, ())
+    return attempts + [task for task in replaced if task.task_id not in current]
+
+
+def _earlier_container(task: Task, report: AttemptReport) -> Task:
+    return replace(
+        task,
+        state=_STATES.get(report.state, SlotState.STOPPING),
+        observed=report,
+        reason=report.reason,
+        ports=(),
+        traffic_percent=None,
+        is_crash_looping=False,
+        is_replaced=True,
+    )

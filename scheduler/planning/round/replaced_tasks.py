@@ -1,0 +1,106 @@
+"""Remembers the tasks that left their nodes' assignments in this term, for `dray ps -a`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from dray.model import (
+    JOB_KINDS,
+    TERMINAL_ATTEMPT_STATES,
+    AttemptReport,
+    AttemptState,
+    ServiceKey,
+    TaskAssignment,
+)
+from dray.names import NodeId, TaskId
+from dray.scheduler.planning.reconcile import Observed
+from dray.scheduler.planning.round.steps import Add, Drop, Step
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import SlotState, Task
+
+__all__ = ["ReplacedTasks"]
+
+PER_SLOT_MAX: Final = 4  # with the current task, Swarm's default of 5
+PER_SERVICE_MAX: Final = 50
+SERVICES_MAX: Final = 500  # those whose tasks were replaced last
+STEPS_MAX: Final = 500  # of one round, the last ones
+STOPPING_MAX: Final = 10_000  # tasks whose reason to stop is remembered
+
+
+class ReplacedTasks:
+    """The last replaced tasks of each service. Jobs are left out: `dray jobs` lists their runs.
+
+    Attributes:
+        by_service: The tasks, newest first. Replaced, never changed.
+    """
+
+    def __init__(self) -> None:
+        """Start with none."""
+        self.by_service: Mapping[ServiceKey, tuple[Task, ...]] = {}
+        self._stop_reasons: dict[TaskId, str] = {}
+
+    def note(
+        self, snapshot: Snapshot, observed: Observed, steps: Sequence[Step], now_unix_s: float
+    ) -> None:
+        """Take the steps that were carried out, and the state that they were planned from."""
+        found = {key: tasks for key, tasks in self.by_service.items() if key in snapshot.services}
+        for step in steps[-STEPS_MAX:]:
+            key, reason = step.action.slot.service_key, step.action.reason.value
+            record = snapshot.services.get(key)
+            if record is None or record.spec.mode.kind in JOB_KINDS:
+                continue
+            for edit in step.edits:
+                if isinstance(edit, Drop):
+                    reason = self._stop_reasons.pop(edit.task_id, reason)
+                    if (task := _assigned(snapshot, edit)) is not None:
+                        report = _last_report(observed, task.task_id, now_unix_s)
+                        past = _past_task(snapshot, edit.node_id, task, report, reason)
+                        found[key] = _trimmed(past, found.pop(key, ()))
+                elif not isinstance(edit, Add):
+                    self._stop_reasons[edit.task_id] = reason
+        while len(self._stop_reasons) > STOPPING_MAX:
+            del self._stop_reasons[next(iter(self._stop_reasons))]
+        self.by_service = dict(list(found.items())[-SERVICES_MAX:])
+
+
+def _assigned(snapshot: Snapshot, edit: Drop) -> TaskAssignment | None:
+    assignment = snapshot.assignments.get(edit.node_id)
+    tasks = assignment.tasks if assignment else ()
+    return next((task for task in tasks if task.task_id == edit.task_id), None)
+
+
+def _last_report(observed: Observed, task_id: TaskId, now_unix_s: float) -> AttemptReport:
+    """Return how a task ended; without a report of that, only when it was given up."""
+    report = observed.attempts.get(task_id) or AttemptReport(task_id, 1, AttemptState.PENDING)
+    if report.state in TERMINAL_ATTEMPT_STATES:
+        return report
+    return replace(report, state=AttemptState.STOPPED, since_unix_s=now_unix_s, reason="")
+
+
+def _past_task(
+    snapshot: Snapshot, node_id: NodeId, task: TaskAssignment, report: AttemptReport, reason: str
+) -> Task:
+    node = snapshot.nodes.get(node_id)
+    record = snapshot.service_revision(task.slot.service_key, task.service_revision)
+    return Task(
+        task.slot,
+        SlotState.STOPPING,
+        task.task_id,
+        node_id,
+        node.name if node else "",
+        task.service_revision,
+        task.epoch,
+        record.spec.task.container.image.reference if record else "",
+        report,
+        "; ".join(filter(None, (reason, report.reason))),
+        is_stopping=True,
+        is_replaced=True,
+    )
+
+
+def _trimmed(newest: Task, older: tuple[Task, ...]) -> tuple[Task, ...]:
+    of_slot = [task for task in older if task.slot == newest.slot]
+    dropped = {task.task_id for task in of_slot[PER_SLOT_MAX - 1 :]}
+    return (newest, *(task for task in older if task.task_id not in dropped))[:PER_SERVICE_MAX]

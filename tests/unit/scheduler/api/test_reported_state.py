@@ -1,0 +1,267 @@
+"""What `ps`, `ls`, `explain` and `up` say of tasks that crash, or that nobody can vouch for.
+
+Reports come from the node's own state machine, and go through `State` to the views.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.cli.ui.core.lists import is_well, service_state
+from dray.cli.ui.core.spans import Tone
+from dray.cli.views.details import ExplainView
+from dray.cli.views.tasks import TasksView
+from dray.cli.views.text import slots_text
+from dray.cli.wait.converged import Outcome, Progress
+from dray.cli.wait.crashes import CRASH_LOOP_WAIT_S
+from dray.model import (
+    AttemptReport,
+    ConstraintOp,
+    Fault,
+    FaultKind,
+    Health,
+    NodeCondition,
+    Placement,
+    PlacementConstraint,
+    RestartCondition,
+    RestartPolicy,
+    ServiceSpec,
+)
+from dray.node.agent.core import task as machine
+from dray.scheduler.api.core.interfaces import LeaderMemory
+from dray.scheduler.api.core.state import State
+from dray.scheduler.api.core.task_history import task_history
+from dray.scheduler.planning.reconcile import (
+    ActionReason,
+    ForgetTask,
+    NodeObservation,
+    Observed,
+    StopTask,
+    TaskIndex,
+)
+from dray.scheduler.planning.round.replaced_tasks import PER_SLOT_MAX, ReplacedTasks
+from dray.scheduler.planning.round.steps import Drop, Step, Stop
+from dray.scheduler.planning.round.task_troubles import TaskTroubles
+from dray.views import ExplainServiceResponse, ObjectChange, Service
+from tests.builders import (
+    a_key,
+    a_record,
+    a_service,
+    a_slot,
+    a_snapshot,
+    a_task,
+    an_info,
+    node_id,
+    task_id,
+)
+
+ALWAYS = RestartPolicy(RestartCondition.ANY)
+CRASH = (machine.ContainerEnded(1),)
+WELL = "it runs as it should"
+
+
+class Worker:
+    """A service with one task on node n1, whose container has just started."""
+
+    def __init__(self, spec: ServiceSpec | None = None, policy: RestartPolicy = ALWAYS) -> None:
+        self.record = a_record(spec)
+        self.rules = machine.TaskRules(policy)
+        self.node = NodeObservation(NodeCondition.READY, 0.0, an_info())
+        self.task = machine.TaskState(task_id(1), a_slot())
+        self.now_s = 1_000_000.0
+        self.earlier: tuple[AttemptReport, ...] = ()
+        self._start()
+
+    def apply(self, *events: machine.Event) -> None:
+        """Give the node's state machine some events."""
+        for event in events:
+            now = machine.Now(self.now_s, self.now_s)
+            self.task = machine.step(self.task, event, self.rules, now)
+
+    def _start(self) -> None:
+        self.apply(machine.WaitOver(), machine.ImageReady(""), machine.ContainerCreated("id"))
+        self.apply(machine.ContainerStarted(self.now_s, Health.HEALTHY))
+
+    def crash(self, *runs_s: float, by: tuple[machine.Event, ...] = CRASH) -> None:
+        """End a container after each of these times, and start the next one."""
+        for ran_s in runs_s:
+            self.now_s += ran_s
+            self.apply(*by)
+            self.earlier = (machine.attempt_report(self.task), *self.earlier)
+            self.apply(machine.WaitOver())
+            self._start()
+
+    def state(self) -> State:
+        """Return what the leader answers from."""
+        snapshot = a_snapshot([self.record], {1: [a_task(1)]})
+        reports = {task_id(1): machine.attempt_report(self.task)}
+        observed = Observed({node_id(1): self.node}, reports)
+        memory = LeaderMemory(observed, earlier={task_id(1): self.earlier})
+        return State(snapshot, TaskIndex(snapshot), memory, self.now_s)
+
+    def service(self) -> Service:
+        """Return the service as replies have it."""
+        return self.state().service(self.record)
+
+    def ps(self) -> dict[str, str]:
+        """Return the row of `dray ps` by column."""
+        table = TasksView(self.state().tasks_of(a_key()), self.now_s).table()
+        return dict(zip(table.columns, table.rows[0], strict=True))
+
+    def explain(self) -> list[str]:
+        """Return the lines of `dray explain`."""
+        return ExplainView(ExplainServiceResponse(service=self.service())).lines()
+
+
+@pytest.mark.parametrize(
+    ("end", "cause"),
+    [
+        (CRASH, "it keeps crashing: it ended with exit code 1"),
+        ((machine.ContainerEnded(137, oom_killed=True),), "out of memory"),
+        ((machine.HealthSeen(Health.UNHEALTHY), machine.ContainerStopped()), "health check failed"),
+        ((machine.ContainerEnded(0),), 'write restart: "no"'),
+    ],
+)
+@pytest.mark.parametrize("policy", [ALWAYS, replace(ALWAYS, window_s=5.0)])
+def test_a_slow_crash_loop_is_shown_everywhere(
+    end: tuple[machine.Event, ...], cause: str, policy: RestartPolicy
+) -> None:
+    """Also while its container runs and is healthy; scripts still see the state "running"."""
+    worker = Worker(policy=policy)
+    worker.crash(12, 12, 12, 12, by=end)
+    worker.now_s += 11
+    assert (worker.ps()["STATE"], worker.ps()["RESTARTS"]) == ("crash-loop", "4")
+    assert cause in worker.ps()["REASON"]
+    assert worker.explain() == ["shop/web: 1 crash-loop of 1", worker.ps()["REASON"]]
+    assert not worker.service().is_converged
+    assert slots_text(worker.state().slot_counts()) == "1 crash-loop"
+    assert service_state(worker.service()) == ("crash-loop", Tone.BAD)
+    (task,) = worker.state().tasks_of(a_key())
+    assert not is_well(task)
+    (plain,) = TasksView([task], worker.now_s).plain()
+    assert (plain["state"], plain["is_crash_looping"], plain["restarts"]) == ("running", True, 4)
+
+
+@pytest.mark.parametrize(
+    ("runs_s", "later_s", "is_looping", "is_converged"),
+    [
+        ((12,), 11, False, False),
+        ((12,), 30, False, True),
+        ((45,), 1, False, True),  # one crash long after the start
+        ((240, 240, 240), 230, True, False),
+        ((240, 240, 240), 400, False, True),
+        ((700, 700, 700), 1, False, True),
+        ((500, 0.1, 0.1), 5, True, False),  # its database was away for a moment
+        ((500, 0.1, 0.1), 15, False, True),
+        ((0.1, 0.1, 0.1, 500), 1, False, True),  # it had recovered
+    ],
+)
+def test_a_task_is_stable_once_it_outlasts_its_crashes(
+    runs_s: tuple[float, ...], later_s: float, is_looping: bool, is_converged: bool
+) -> None:
+    """Before that its service has not converged, whatever its health check says."""
+    worker = Worker()
+    worker.crash(*runs_s)
+    worker.now_s += later_s
+    assert (worker.ps()["STATE"] == "crash-loop") is is_looping
+    assert worker.service().is_converged is is_converged
+    assert (WELL in worker.explain()) is is_converged
+    assert worker.ps()["RESTARTS"] == str(len(runs_s))
+
+
+def test_planned_exits_and_reboots_are_no_crashes() -> None:
+    """A worker may exit with 0 every few minutes."""
+    recycled, rebooted = Worker(), Worker()
+    recycled.crash(120, 120, 120, by=(machine.ContainerEnded(0),))
+    rebooted.crash(12, 12, 12, by=(machine.ContainerEnded(255, is_reboot=True),))
+    assert WELL in recycled.explain()
+    assert WELL in rebooted.explain()
+    assert (recycled.ps()["RESTARTS"], rebooted.ps()["RESTARTS"]) == ("3", "0")
+
+
+def test_up_gives_up_on_a_crash_loop() -> None:
+    """It never says converged, and ends after a minute."""
+    worker, progress = Worker(), Progress({"web": 1})
+    worker.crash(12, 12, 12)
+    began_s, lines = worker.now_s, []
+    while worker.now_s - began_s < CRASH_LOOP_WAIT_S:
+        lines += progress.fold([ObjectChange(service=worker.service())], worker.now_s)
+        assert progress.outcome() is Outcome.PENDING
+        worker.crash(12)
+    progress.fold([ObjectChange(service=worker.service())], worker.now_s)
+    assert progress.outcome() is Outcome.CRASH_LOOP
+    assert lines == ["web: 1 crash-loop of 1; it keeps crashing: it ended with exit code 1"]
+
+
+def test_up_warns_of_crashes_that_were_overcome() -> None:
+    """An application may exit until its database is there."""
+    worker, progress = Worker(), Progress({"web": 1})
+    progress.fold([ObjectChange(service=worker.service())])
+    worker.crash(1, 1, 1)
+    worker.now_s += 15
+    progress.fold([ObjectChange(service=worker.service())])
+    assert progress.outcome() is Outcome.CONVERGED
+    assert progress.warnings() == ["web: 3 restarts before it stayed up; `dray ps -a` shows why"]
+
+
+def test_a_crash_loop_is_an_event() -> None:
+    """Also one of exits with 0, which are no failures by themselves."""
+    worker = Worker()
+    worker.crash(12, 12, 12, by=(machine.ContainerEnded(0),))
+    troubles = TaskTroubles()
+    events = [
+        event.message
+        for report in reversed(worker.earlier)
+        for event in troubles.events({task_id(1): report}, lambda _: a_slot(), 0.0)
+    ]
+    assert events == ["shop/web.1 is in a crash loop at attempt 3: exit code 0"]
+
+
+def test_a_task_is_unknown_while_its_engine_does_not_respond() -> None:
+    """Its last report says running and healthy."""
+    worker = Worker()
+    worker.node = replace(worker.node, faults=(Fault(FaultKind.DOCKER_AWAY, 0.0, "hangs"),))
+    assert worker.explain() == ["shop/web: 1 unknown of 1", "Docker on node n1 does not respond"]
+    assert not worker.service().is_converged
+    (plain,) = TasksView(worker.state().tasks_of(a_key()), worker.now_s).plain()
+    assert (plain["state"], plain["health"]) == ("unknown", "")
+
+
+def test_a_task_on_an_isolated_node_is_marked() -> None:
+    """It runs, but no other node reaches it."""
+    worker = Worker()
+    worker.node = replace(worker.node, condition=NodeCondition.ISOLATED)
+    assert worker.explain()[1:] == ["node n1 is isolated: no other node reaches it"]
+
+
+def test_a_task_on_a_node_that_no_longer_suits_it_is_marked() -> None:
+    """The reason names the constraint."""
+    constraint = PlacementConstraint("node.labels.disk", ConstraintOp.EQUAL, "ssd")
+    worker = Worker(a_service(placement=Placement((constraint,))))
+    reason = "node n1 does not meet the constraint node.labels.disk == ssd"
+    assert (worker.ps()["STATE"], worker.ps()["REASON"]) == ("running", reason)
+    assert worker.explain()[1:] == [reason]
+
+
+def test_history_has_earlier_containers_and_replaced_tasks() -> None:
+    """Newest first, with the reason to stop, a few for each slot, while the service exists."""
+    worker, replaced = Worker(), ReplacedTasks()
+    worker.crash(12)
+    for number in range(10, 20):
+        snapshot = a_snapshot([worker.record], {2: [a_task(number)]})
+        task, node = task_id(number), node_id(2)
+        stop = Step(StopTask(a_slot(), task, node, ActionReason.NODE_DRAINED), (Stop(node, task),))
+        drop = Step(ForgetTask(a_slot(), task, node, ActionReason.ENDED), (Drop(node, task),))
+        replaced.note(snapshot, Observed(), [stop, drop], worker.now_s)
+    state = worker.state()
+    state = replace(state, memory=replace(state.memory, replaced=replaced.by_service))
+    rows = TasksView(task_history(state, a_key()), worker.now_s).plain()
+    assert [(row["state"], row["node"], row["reason"]) for row in rows] == [
+        ("failed", "n1", "it ended with exit code 1"),
+        *[("replaced", "n2", "node drained")] * PER_SLOT_MAX,
+    ]
+    assert rows[1]["task_id"] == task_id(19)
+    replaced.note(a_snapshot(), Observed(), [], worker.now_s)
+    assert replaced.by_service == {}
