@@ -35,6 +35,7 @@ from dray.node.agent.core.assignment import (
     accept,
     change_to,
     unmet,
+    without_earlier_jobs,
 )
 from dray.node.agent.core.container_request import Work, unexplained_work
 from dray.node.agent.core.publication import is_returning, is_served, service_facts
@@ -322,10 +323,11 @@ class Agent:
             await gate.wait()
         if entry.singleton:
             await self.singletons.may_start(self.tasks.states[task_id])
+        state = self.tasks.states[task_id]
+        dependencies = without_earlier_jobs(entry.depends_on, state, self.tasks.by_service())
         while True:
             number = self.tasks.changed.number
-            slot = self.tasks.states[task_id].slot
-            reason = unmet(entry.depends_on, slot.project, self.tasks.by_service())
+            reason = unmet(dependencies, state.slot.project, self.tasks.by_service())
             if self._is_ending:
                 reason = "waits for the machine to restart"
             if not reason:

@@ -33,6 +33,7 @@ __all__ = [
     "accept",
     "change_to",
     "unmet",
+    "without_earlier_jobs",
 ]
 
 TASKS_MAX: Final = 508  # tasks of a node: the usable addresses of its /23 subnet
@@ -222,6 +223,31 @@ def change_to(
 
 
 # ---- dependencies --------------------------------------------------------------------------------
+
+
+def without_earlier_jobs(
+    dependencies: Iterable[Dependency], task: TaskState, local: Mapping[ServiceKey, list[TaskState]]
+) -> list[Dependency]:
+    """Return the dependencies that an attempt waits for: of jobs only those that came with it.
+
+    The leader assigns a task after its jobs have completed, or with them in a gang. Any other job
+    belongs to a later update, which must not hold up a restart or a failover.
+    """
+
+    def came_together(job: str) -> bool:
+        states = local.get(ServiceKey(task.slot.project, job), [])
+        return all(
+            state.attempt == 1 and state.state < AttemptState.RUNNING
+            for state in (task, *states)
+            if state.is_wanted
+        )
+
+    return [
+        dependency
+        for dependency in dependencies
+        if dependency.condition is not DependencyCondition.COMPLETED
+        or came_together(dependency.service)
+    ]
 
 
 def unmet(

@@ -35,6 +35,7 @@ from dray.node.agent.core.assignment import (
     accept,
     change_to,
     unmet,
+    without_earlier_jobs,
 )
 from dray.node.agent.core.task import TaskState
 
@@ -205,6 +206,23 @@ def test_a_task_waits_for_what_it_depends_on_here(
     assert (reason == "") is is_met
     assert is_met or "waits for db" in reason
     assert unmet([Dependency("db", condition)], "other", local) == ""
+
+
+@pytest.mark.parametrize(
+    ("attempt", "job_state", "waits"),
+    [
+        (1, AttemptState.PULLING, True),
+        (1, AttemptState.FAILED, False),
+        (2, AttemptState.PULLING, False),
+    ],
+    ids=["gang", "failover", "crash"],
+)
+def test_the_migration_of_a_later_update_holds_up_no_start(attempt, job_state, waits):
+    """It may fail for hours, while the deployed revision has to serve."""
+    job, db = Dependency("migrate", DependencyCondition.COMPLETED), Dependency("db")
+    task = a_state(1, AttemptState.PENDING, attempt=attempt)
+    local = {ServiceKey("shop", "migrate"): [a_state(2, job_state)]}
+    assert without_earlier_jobs([db, job], task, local) == ([db, job] if waits else [db])
 
 
 def test_what_sleeps_is_not_waited_for() -> None:
