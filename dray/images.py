@@ -123,4 +123,4 @@ def copy_reference(reference: str) -> str:
     digest = reference.partition("@")[2]
     if not digest:
         return reference
-    return f"{repository_of(reference)}:dray-copy-{digest.partition(':')[2][:64]}"
+    return f"{repository_of(reference)}:dray-copy-{digest.partition(':')[2][:16]}"

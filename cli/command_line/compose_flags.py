@@ -48,8 +48,6 @@ _FLAGS: Final[Mapping[str, Mapping[str, str]]] = {
         "--attach": _FOLLOW,
         "--no-recreate": "tasks that have not changed stay as they are",
         "--no-start": "`--scale SERVICE=0` keeps a service without containers",
-        "--pull": "with `pull_policy: always` in the file, new containers pull the image again; "
-        "`--force-recreate` creates new containers",
         "-t": _GRACE,
     },
 }

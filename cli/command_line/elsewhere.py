@@ -31,7 +31,7 @@ _INSTEAD: Final[Mapping[str, str]] = {
     "network": "networks are created with the services of a file: `dray up`",
     "pause": f"containers cannot be paused; {_STOP}",
     "prune": "`dray system prune` removes unused images",
-    "pull": "the nodes pull missing images by themselves: `dray up`",
+    "pull": "`dray up` pulls missing images, and `dray up --pull` newer ones",
     "push": "`dray up --build` sends the images that it builds to the nodes",
     "rm": "`dray down SERVICE` removes a service, `dray down` its project",
     "rollback": "`dray revert SERVICE` returns to the revision before",

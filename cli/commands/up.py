@@ -45,6 +45,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     building.add_argument("--no-build", action="store_true", help="do not build images")
     parser.add_argument(
+        "--pull",
+        nargs="?",
+        const="always",
+        default="",
+        metavar="always|missing",
+        help="look tags up again, and update services whose image has changed; "
+        "`missing` keeps pinned images whatever `pull_policy` says",
+    )
+    parser.add_argument(
         "--dry-run", action="store_true", help="show what would change, without changing anything"
     )
     parser.add_argument(
@@ -81,6 +90,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(given: argparse.Namespace, context: Context) -> int:
     """Deploy the project, and follow its files if that is asked for."""
+    _check_pull(given)
     if not given.watch:
         return _deploy(given, context)
     from dray.cli.exit_status import UsageError
@@ -93,6 +103,20 @@ def run(given: argparse.Namespace, context: Context) -> int:
         return status
     project, rules = _watched(given, context)
     return watch(given, context, project, rules, _deploy)
+
+
+def _check_pull(given: argparse.Namespace) -> None:
+    """Take a word after --pull that is no policy for a service, as in `up --pull web`."""
+    from dray.cli.exit_status import UsageError
+
+    pull = getattr(given, "pull", "")
+    if pull in ("never", "build", "policy"):
+        raise UsageError(
+            f"--pull is `always` or `missing`, not `{pull}`", hint="set `pull_policy` in the file"
+        )
+    if pull not in ("", "always", "missing"):
+        given.services, pull = [pull, *given.services], "always"
+    given.pull = pull
 
 
 def _watched(given: argparse.Namespace, context: Context) -> tuple[str, tuple[Rule, ...]]:
@@ -257,20 +281,16 @@ async def _apply(
     import dataclasses
     import time
 
-    from dray.cli.compose.credentials import credentials_of
+    from dray.cli.compose.image_pins import pin_images
     from dray.cli.connection import connected, tell_warnings
     from dray.cli.wait.removed import after_removal
     from dray.client import Write
-    from dray.images import registry_of
 
     project = loaded.project
-    images = (each.task.container.image.reference for each in project.services)
-    environment = dict(context.settings.environment)
-    credentials = await asyncio.to_thread(
-        credentials_of, {registry_of(image) for image in images}, environment, context.warn
-    )
+    credentials = await asyncio.to_thread(_registry_logins, context, project)
     async with connected(context) as client:
         await _warn_of_host_names(client, context, loaded)
+        project = await pin_images(client, project, credentials, context.warn, pull=given.pull)
         if not given.dry_run:
             await _prepare(client, context, project, built, credentials)
         reply = await after_removal(
@@ -304,6 +324,15 @@ async def _apply(
             return status
         is_replaced = await was_replaced(client, context, project.name, reply.services)
         return ExitCode.REFUSED if is_replaced else status
+
+
+def _registry_logins(context: Context, project: ProjectSpec) -> dict[str, bytes]:
+    """Return this machine's logins for the registries of a project; blocks."""
+    from dray.cli.compose.credentials import credentials_of
+    from dray.images import registry_of
+
+    registries = {registry_of(spec.task.container.image.reference) for spec in project.services}
+    return credentials_of(registries, dict(context.settings.environment), context.warn)
 
 
 async def _warn_of_host_names(client: Client, context: Context, loaded: Loaded) -> None:

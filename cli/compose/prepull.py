@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from dray.cli.screen.transfers import Transfers
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
-from dray.images import is_sent, registry_of
+from dray.images import is_sent, registry_of, short_digests
 from dray.model import GLOBAL_KINDS, PullPolicy
 from dray.views import ImageFetch, SlotState
 
@@ -42,6 +42,11 @@ class _Wanted:
     image: ImageFetch
     service: str
     nodes: tuple[str, ...]
+
+    @property
+    def name(self) -> str:
+        """The image for users: without its digest."""
+        return self.image.reference.partition("@")[0]
 
 
 async def fetch_first(
@@ -92,7 +97,7 @@ async def _wanted(
         return []
     before = {each.name: each for each in old.services} if old else {}
     changed = {
-        each.name: each.task.container.image
+        each.name: each.pinned_image
         for each in project.services
         if each.name in before and _is_to_fetch(before[each.name], each)
     }
@@ -121,7 +126,7 @@ def _is_to_fetch(before: ServiceSpec, after: ServiceSpec) -> bool:
     """Return whether a service gets another image, which the nodes that it has can fetch."""
     image = after.task.container.image
     return (
-        image.reference != before.task.container.image.reference
+        (image.reference != before.task.container.image.reference or not after.has_pin_of(before))
         and (after.mode.replicas > 0 or after.mode.kind in GLOBAL_KINDS)
         and image.pull_policy is not PullPolicy.NEVER
         and not is_sent(image.reference)
@@ -167,23 +172,24 @@ class _Group:
         return has_any
 
     async def _fetch_on(self, node: str) -> bool:
-        image, shown = self._wanted.image, self._shown
+        image, name, shown = self._wanted.image, self._wanted.name, self._shown
         replies = self._client.fetch_image(node, image, project=self._project)
         try:
             async with contextlib.aclosing(replies):
                 async for each in replies:
                     self._heard(node, is_pulling=True)
-                    shown.note("pulling", image.reference, node, each.done_bytes, each.total_bytes)
+                    shown.note("pulling", name, node, each.done_bytes, each.total_bytes)
         except DrayError as error:
             if error.context.get("image") == image.reference:
-                self._refusals.append(f"{node} cannot pull {image.reference}: {error.message}")
+                reason = short_digests(error.message)
+                self._refusals.append(f"{node} cannot pull {name}: {reason}")
             elif error.code is not ErrorCode.UNIMPLEMENTED:  # that one is of the last release
-                text = f"{node} could not pull {image.reference} in advance: {error.message}"
+                text = f"{node} could not pull {name} in advance: {error.message}"
                 shown.say(f"dray: warning: {text}")
             has_it = False
         else:
             has_it = True
-        shown.end(image.reference, node)
+        shown.end(name, node)
         self._heard(node, is_pulling=False)
         return has_it
 
@@ -196,7 +202,7 @@ class _Group:
             self._pulling.add(node)
         if self._pulling and not self._silent:
             names = ", ".join(sorted(self._pulling))
-            text = f"pulling {self._wanted.image.reference} on {names}"
+            text = f"pulling {self._wanted.name} on {names}"
             self._shown.say(text, is_progress=True)
 
 

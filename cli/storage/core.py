@@ -7,12 +7,13 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.images import full_name
+from dray.images import copy_reference, full_name
 
 if TYPE_CHECKING:
     from dray.views import StorageAnswer, StoredImage, StoredVolume
 
 __all__ = [
+    "NAMELESS",
     "PlacedImage",
     "PlacedVolume",
     "Prune",
@@ -71,7 +72,7 @@ def images_by_name(
                 places.setdefault((name, image.image_id), []).append((node, image))
     asked: dict[str, list[str]] = {}
     for service, names in (wanted or {}).items():
-        for name in names:
+        for name in (*names, *map(copy_reference, names)):
             asked.setdefault(full_name(name), []).append(service)
     found = []
     for (name, _), those in sorted(places.items()):

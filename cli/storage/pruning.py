@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.errors import DrayError, NotFound
+from dray.images import copy_reference
 from dray.views import StorageRemoval
 
 if TYPE_CHECKING:
@@ -29,7 +30,8 @@ async def needed_images(client: Client) -> frozenset[str]:
                 found = (await client.list_revisions(project, service)).revisions
             except NotFound:  # it was removed meanwhile
                 return []
-        return [each.spec.task.container.image.reference for each in found]
+        references = [record.spec.pinned_image.reference for record in found]
+        return [*references, *map(copy_reference, references)]
 
     names = await asyncio.gather(
         *(of(each.record.project, each.record.spec.name) for each in services)

@@ -186,7 +186,7 @@ async def _load_jobs(page: ListPage, sources: Sources) -> str:
 async def _load_images(page: ListPage, sources: Sources) -> str:
     found = await ask_nodes(sources.client)
     services = sources.cluster.shown.services.items()
-    wanted = {key: (it.record.spec.task.container.image.reference,) for key, it in services}
+    wanted = {key: (it.record.spec.pinned_image.reference,) for key, it in services}
     if found.nodes or page.is_loading:  # else it keeps what it has
         page.show(image_entries(images_by_name(found.nodes, wanted)))
     return "; ".join(found.missing)

@@ -6,13 +6,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.storage.core import images_by_name, shown_name
+from dray.cli.storage.core import NAMELESS, images_by_name, shown_name
 from dray.cli.views.tables import Table
 from dray.cli.views.text import age, bytes_text, counted, instant
+from dray.images import short_digests
 
 if TYPE_CHECKING:
     from dray.cli.storage.core import PlacedVolume, Prune
-    from dray.views import StorageAnswer
+    from dray.views import StorageAnswer, StoredImage
 
 __all__ = ["DiskView", "ImagesView", "VolumesView", "prune_lines"]
 
@@ -32,7 +33,7 @@ class ImagesView:
         """Return one row for each name of an image, whatever nodes have it."""
         rows = [
             (
-                each.name,
+                each.name if each.image.tags else _untagged_name(each.image),
                 each.image.image_id.removeprefix("sha256:")[:ID_SHOWN],
                 bytes_text(each.image.size_bytes),
                 age(each.image.created_unix_s, self.now_s),
@@ -62,6 +63,11 @@ class ImagesView:
             for node, storage in self.nodes.items()
             for each in storage.images
         ]
+
+
+def _untagged_name(image: StoredImage) -> str:
+    """Return the name of an image that was pulled by its digest, or "<none>"."""
+    return short_digests(image.digests[0]) if image.digests else NAMELESS
 
 
 def _nodes_text(names: Sequence[str], total: int) -> str:

@@ -28,7 +28,7 @@ from dray.model import (
     StringMap,
 )
 from dray.names import ClusterId, TaskId
-from dray.views import StorageAnswer
+from dray.views import ImageInfo, ImageLookup, StorageAnswer
 
 __all__ = [
     "VOLUME_PATH",
@@ -682,6 +682,24 @@ class Runtime(Protocol):
             FailedPrecondition: A directory would replace a file or the reverse, or the target is
                 read-only.
         """
+        ...
+
+    async def inspect_image(self, lookup: ImageLookup) -> ImageInfo:
+        """Return the id of a local image and its digests in its repository, if it is there."""
+        ...
+
+    async def resolve_image(
+        self, reference: str, credentials: RegistryCredentials | None
+    ) -> str | Refused:
+        """Return the digest that a registry has for a reference; of its index, if it has one."""
+        ...
+
+    def save_image(self, image_id: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
+        """Read an image as an archive without tags; raises `NotFound` if it is missing."""
+        ...
+
+    async def import_image(self, reference: str, chunks: AsyncIterator[bytes]) -> None:
+        """Load an archive of `save_image` under a tag; raises `InvalidRequest` if it is none."""
         ...
 
     async def load_image(self, reference: str, image_id: str, chunks: AsyncIterator[bytes]) -> None:

@@ -9,7 +9,7 @@ from typing import Final
 from dray.errors import DrayError, FailedPrecondition, NotFound, PermissionDenied, Unavailable
 from dray.images import registry_of
 from dray.model import ImageOptions
-from dray.node.agent.tasks.contents import credentials_in
+from dray.node.runtime.core.logins import credentials_in
 from dray.node.runtime.interface import (
     Pulled,
     PullProgress,

@@ -35,6 +35,7 @@ from dray.node.agent.core.task import TaskState
 from dray.node.agent.disk.disk_format import Identity
 from dray.node.agent.logs import LogReader
 from dray.node.agent.session.image_fetch import fetched
+from dray.node.agent.session.image_queries import inspect_images, read_image
 from dray.node.agent.session.port_forward import connection
 from dray.node.agent.session.reports import progress_of
 from dray.node.agent.session.storage import fill_volume, parts_of, removed, volume_to_copy
@@ -61,6 +62,8 @@ from dray.views import (
     GossipMember,
     ImageFetch,
     ImageIdentity,
+    ImageLookup,
+    ImageQuery,
     LogLine,
     LogLines,
     LogNotice,
@@ -215,6 +218,10 @@ class _Relay:
                 )
             case OpenRelay(fetch_image=ImageFetch() as wanted):
                 await self._until_read_ends(self._fetch(wanted), self._read_out())
+            case OpenRelay(inspect_images=ImageQuery() as images):
+                await self._until_read_ends(self._inspect_images(images), self._read_out())
+            case OpenRelay(save_image=ImageLookup() as lookup):
+                await self._until_read_ends(self._save_image(lookup), self._read_out())
             case OpenRelay(connect=PortTarget() as wanted):
                 await self._connect(wanted)
             case OpenRelay(storage=StorageQuery() as asked):
@@ -463,6 +470,16 @@ class _Relay:
             async for progress in pull:
                 told = to_proto(progress_of(image.reference, progress), node_pb2.PullProgress)
                 await self._send(pull=told)
+
+    async def _inspect_images(self, query: ImageQuery) -> None:
+        async with contextlib.aclosing(inspect_images(self._parts.runtime, query)) as images:
+            async for image in images:
+                await self._send(image=to_proto(image, stream_pb2.ImageInfo))
+
+    async def _save_image(self, lookup: ImageLookup) -> None:
+        async with contextlib.aclosing(read_image(self._parts.runtime, lookup)) as pieces:
+            async for piece in pieces:
+                await self._send(archive=piece)
 
     # ---- members ---------------------------------------------------------------------------------
 

@@ -8,11 +8,8 @@ no file of it, and is checked against its digest.
 from __future__ import annotations
 
 import asyncio
-import base64
-import binascii
 import contextlib
 import hashlib
-import json
 import os
 import shutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -26,6 +23,7 @@ from dray.model import ContentKind, ContentRef, ProjectParts
 from dray.names import TaskId
 from dray.node.agent.core.container_request import FileRequest, registry_of
 from dray.node.agent.disk.atomic_files import make_folder
+from dray.node.runtime.core.logins import credentials_in
 from dray.node.runtime.interface import Refusal, Refused, RegistryCredentials
 from dray.templates.swarm import Mistake, functions_of
 
@@ -225,22 +223,3 @@ def _write(path: Path, content: bytes, request: FileRequest) -> Refused | None:
     except OSError as error:
         raise Unavailable(f"cannot write {path}: {error.strerror}") from error
     return None
-
-
-def credentials_in(content: bytes, registry: str) -> RegistryCredentials | Refused:
-    """Return the credentials in an entry of Docker's `auths`: a password, or tokens."""
-    try:
-        entry = json.loads(content)
-        tokens = [str(entry.get(key) or "") for key in ("identitytoken", "registrytoken")]
-        if entry.get("auth"):
-            text = base64.b64decode(entry["auth"], validate=True).decode()
-            username, _, password = text.partition(":")
-            return RegistryCredentials(username, password, *tokens)
-        if any(tokens):
-            return RegistryCredentials("", "", *tokens)
-        return RegistryCredentials(str(entry["username"]), str(entry["password"]))
-    except (ValueError, KeyError, AttributeError, binascii.Error):
-        return Refused(
-            Refusal.IMAGE_DENIED,
-            f"the credentials for {registry} are not a valid entry of Docker's `auths`",
-        )

@@ -15,8 +15,7 @@ from typing import Final, Protocol
 
 from dray.clock import Clock
 from dray.errors import DrayError
-from dray.images import is_sent
-from dray.model import Mount, PullPolicy, RestartCondition, ServiceKey
+from dray.model import Mount, RestartCondition, ServiceKey
 from dray.names import TaskId
 from dray.node.agent.core.adoption import ended_event
 from dray.node.agent.core.container_request import (
@@ -47,6 +46,7 @@ from dray.node.agent.core.task import (
 from dray.node.agent.tasks.contents import ContentFiles
 from dray.node.agent.tasks.docker_sockets import NOT_SERVED, DockerSockets
 from dray.node.agent.tasks.hooks import run_hook, stop_gracefully
+from dray.node.agent.tasks.images import PeerImage, TaskImages, is_local_enough
 from dray.node.agent.tasks.platforms import Platforms
 from dray.node.core.volumes import VolumePlan, volume_plan
 from dray.node.interfaces import Attached, AttachRefused, NodeNetwork
@@ -57,7 +57,6 @@ from dray.node.runtime.interface import (
     ContainerState,
     Created,
     LogQuery,
-    Pulled,
     PullProgress,
     Refusal,
     Refused,
@@ -68,7 +67,6 @@ from dray.templates.swarm import fill_content
 
 __all__ = ["LAST_LINES", "LocalServices", "Steps"]
 
-_LOCAL_IS_ENOUGH: Final = (PullPolicy.MISSING, PullPolicy.NEVER)
 DRAIN_POLL_S: Final = 0.25  # between two counts of a draining container's connections
 LAST_LINES: Final = 5
 LAST_OUTPUT_TIMEOUT_S: Final = 2.0  # of a container that is not restarted
@@ -94,7 +92,7 @@ class _Ahead:
 
 def _needs_nothing(work: Work, state: TaskState) -> bool:
     """Return whether the next container waits neither for a registry nor for another container."""
-    is_local = work.entry.template.container.image.pull_policy in _LOCAL_IS_ENOUGH
+    is_local = is_local_enough(work.entry.template.container.image)
     return is_local and bool(state.image_digest) and not services_shared_with(work)
 
 
@@ -141,6 +139,7 @@ class Steps:
         platforms: Platforms,
         docker_sockets: DockerSockets | None = None,
         keep_output: Callable[[Work, str], Awaitable[None]] | None = None,
+        peer_image: PeerImage | None = None,
     ) -> None:
         """Make the steps.
 
@@ -155,7 +154,9 @@ class Steps:
             platforms: Checks images against the node's processor.
             docker_sockets: What containers get that mount Docker's socket; None: the engine's own.
             keep_output: Called with each container of a task that is forgotten, before it goes.
+            peer_image: Fetches an image from another node; None: none is copied.
         """
+        self._images = TaskImages(runtime, contents, peer_image)
         self._keep_output = keep_output
         self._volume_made = volume_made
         self._read_out = read_out
@@ -181,30 +182,11 @@ class Steps:
                     retryable=True,
                 )
             )
-        done: Pulled | Refused | None = None
-        if (
-            image.pull_policy in _LOCAL_IS_ENOUGH
-        ):  # credentials come from a leader, which may be away
-            local = replace(image, pull_policy=PullPolicy.NEVER)
-            done = await self._runtime.pull(local, progress=progress)
-        if not isinstance(done, Pulled) and image.pull_policy is not PullPolicy.NEVER:
-            credentials = await self._contents.credentials(image.reference, work.parts)
-            if isinstance(credentials, Refused):
-                return StepRefused(credentials)
-            done = await self._runtime.pull(image, credentials=credentials, progress=progress)
-        assert done is not None, image
-        if isinstance(done, Pulled):
-            refused = await self._platforms.refusal(image, done)
-            return ImageReady(done.image_digest) if refused is None else StepRefused(refused)
-        if done.refusal is Refusal.IMAGE_NOT_FOUND and is_sent(image.reference):
-            text = (
-                f"{image.reference} was built by `dray up`, and is not on this node: run `dray "
-                "up` again"
-            )
-            return StepRefused(replace(done, message=text))
-        if image.reference in done.message:
+        done = await self._images.ensure(work, progress)
+        if isinstance(done, Refused):
             return StepRefused(done)
-        return StepRefused(replace(done, message=f"image {image.reference}: {done.message}"))
+        refused = await self._platforms.refusal(image, done)
+        return ImageReady(done.image_digest) if refused is None else StepRefused(refused)
 
     # ---- create ----------------------------------------------------------------------------------
 
@@ -292,7 +274,7 @@ class Steps:
             shared=shared,
             former=former,
         )
-        made = await self._runtime.create(request)
+        made = await self._images.create(request)
         if isinstance(made, Refused) and made.refusal is Refusal.NAME_TAKEN:
             found = await self.find(work)
             made = Created(found.container_id) if found is not None else made

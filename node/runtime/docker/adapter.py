@@ -21,6 +21,7 @@ from collections.abc import (
     Mapping,
 )
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -57,7 +58,9 @@ from dray.node.runtime.docker.core.errors import one_line, refused
 from dray.node.runtime.docker.core.inspect_cache import InspectCache
 from dray.node.runtime.docker.events import EventHub, next_within
 from dray.node.runtime.docker.http import EngineStream
+from dray.node.runtime.docker.images import import_image, inspect_image, open_image, resolve_image
 from dray.node.runtime.docker.load import load_image
+from dray.node.runtime.docker.logins import OwnLogin, with_own_login
 from dray.node.runtime.docker.pull import SILENCE_MAX_S, Puller, find_image
 from dray.node.runtime.docker.storage import open_volume, read_storage, volume_directory
 from dray.node.runtime.docker.streams import open_archive, open_exec, open_logs, send_archive
@@ -84,7 +87,7 @@ from dray.node.runtime.interface import (
 )
 from dray.node.runtime.listener import Listener
 from dray.node.runtime.process_end import on_process_end
-from dray.views import StorageAnswer
+from dray.views import ImageInfo, ImageLookup, StorageAnswer
 
 __all__ = ["DockerRuntime", "slow_calls"]
 
@@ -122,6 +125,7 @@ class DockerRuntime:
         *,
         answer_timeout_s: float = ANSWER_TIMEOUT_S,
         pull_silence_max_s: float = SILENCE_MAX_S,
+        own_login: OwnLogin | None = None,
     ) -> None:
         """Set the engine's socket; nothing is sent yet.
 
@@ -129,6 +133,7 @@ class DockerRuntime:
             socket_path: Its Unix socket.
             answer_timeout_s: Limit for the answer to a call.
             pull_silence_max_s: Seconds without data from a registry after which a pull is refused.
+            own_login: Tried when a registry refuses a project's credentials; None: nothing is.
         """
         self._client = EngineClient(socket_path, answer_timeout_s=answer_timeout_s)
         self._slow = asyncio.Semaphore(slow_calls(os.cpu_count() or 1))
@@ -140,7 +145,8 @@ class DockerRuntime:
         self._remaking = asyncio.Lock()  # a volume
         self._unstarted: set[str] = set()  # created here and not started yet
         self._hub = EventHub(self._open_events, asyncio.sleep, self._cache)
-        self._puller = Puller(self._client, silence_max_s=pull_silence_max_s)
+        self._puller = Puller(self._client, silence_max_s=pull_silence_max_s, own_login=own_login)
+        self._own_login = own_login
 
     async def info(self) -> EngineInfo:
         """Return the engine's description of itself."""
@@ -496,6 +502,25 @@ class DockerRuntime:
     ) -> None:
         """Unpack a tar stream into a folder of the container."""
         await send_archive(self._client, container_id, path, chunks)
+
+    async def inspect_image(self, lookup: ImageLookup) -> ImageInfo:
+        """Return the id of a local image and its digests in its repository, if it is there."""
+        return await inspect_image(self._client, lookup)
+
+    async def resolve_image(
+        self, reference: str, credentials: RegistryCredentials | None
+    ) -> str | Refused:
+        """Return the digest that a registry has for a reference; of its index, if it has one."""
+        request = partial(resolve_image, self._client, reference)
+        return await with_own_login(request, reference, credentials, self._own_login)
+
+    def save_image(self, image_id: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
+        """Read an image as an archive without tags; raises `NotFound` if it is missing."""
+        return open_image(self._client, image_id)
+
+    async def import_image(self, reference: str, chunks: AsyncIterator[bytes]) -> None:
+        """Load an archive of `save_image` under a tag; raises `InvalidRequest` if it is none."""
+        await import_image(self._client, reference, chunks)
 
     async def load_image(self, reference: str, image_id: str, chunks: AsyncIterator[bytes]) -> None:
         """Load an image from an archive, unless the engine has it."""

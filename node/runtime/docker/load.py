@@ -19,7 +19,7 @@ from dray.node.runtime.docker.core.errors import one_line
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.pull import find_image
 
-__all__ = ["load_image"]
+__all__ = ["UNPACK_S", "load_image", "load_outcome"]
 
 LOADED_MAX: Final = 1_000  # images that are remembered
 UNPACK_S: Final = 600.0  # limit for unpacking the last layers, once the archive was sent
@@ -57,7 +57,7 @@ async def load_image(
         upload=_joined(first, chunks),
         answer_timeout_s=UNPACK_S,
     ) as stream:
-        problem, names = await _outcome(stream)
+        problem, names = await load_outcome(stream)
     found = await _id_of(client, reference)
     if is_meant(reference, image_id, found):
         return
@@ -89,7 +89,7 @@ async def _is_by_manifest(client: EngineClient, reference: str) -> bool:
     return image.get("Id") in digests
 
 
-async def _outcome(stream: EngineStream) -> tuple[str, frozenset[str]]:
+async def load_outcome(stream: EngineStream) -> tuple[str, frozenset[str]]:
     """Return the engine's error (empty: none) and the names that it has loaded.
 
     There may be an error after a good status too.

@@ -20,6 +20,7 @@ from dray.node.runtime.docker.client import EngineClient, EngineRefusal, in_path
 from dray.node.runtime.docker.core.answers import Answer, error_in, unix_ns_from_text
 from dray.node.runtime.docker.core.errors import refused_pull
 from dray.node.runtime.docker.http import EngineStream
+from dray.node.runtime.docker.logins import OwnLogin, with_own_login
 from dray.node.runtime.interface import (
     Pulled,
     PullProgress,
@@ -28,7 +29,16 @@ from dray.node.runtime.interface import (
     RegistryCredentials,
 )
 
-__all__ = ["PULLS_MAX", "SILENCE_MAX_S", "LayerProgress", "Puller", "find_image"]
+__all__ = [
+    "PULLS_MAX",
+    "SILENCE_MAX_S",
+    "LayerProgress",
+    "Puller",
+    "auth_header",
+    "find_image",
+    "fits",
+    "name_and_tag",
+]
 
 PULLS_MAX: Final = 4  # at a time; the engine itself fetches three layers at a time
 SILENCE_MAX_S: Final = 120.0  # after which a registry is considered hanging
@@ -121,7 +131,10 @@ _Key: TypeAlias = tuple[ImageOptions, RegistryCredentials | None]
 class Puller:
     """Pulls images, each once at a time."""
 
-    def __init__(self, client: EngineClient, *, silence_max_s: float) -> None:
+    def __init__(
+        self, client: EngineClient, *, silence_max_s: float, own_login: OwnLogin | None = None
+    ) -> None:
+        self._own_login = own_login
         self._client = client
         self._silence_max_s = silence_max_s
         self._room = asyncio.Semaphore(PULLS_MAX)
@@ -172,14 +185,19 @@ class Puller:
     async def _fly(self, key: _Key, flight: _Flight) -> Pulled | Refused:
         image, credentials = key
         local = await find_image(self._client, image.reference)
-        fits = local is not None and _fits(local, image.platform)
-        if image.pull_policy is PullPolicy.NEVER and not fits:
+        is_usable = local is not None and fits(local, image.platform)
+        if image.pull_policy is PullPolicy.NEVER and not is_usable:
             return _absent(image, local)
-        if local is not None and fits and not await self._is_due(image, local):
+        if local is not None and is_usable and not await self._is_due(image, local):
             return Pulled(local["Id"], fetched=False, platform=_platform(local))
         flight.report(PullProgress(0, 0, 0, 0, has_sizes=False))
         async with self._room:
-            failure = await self._fetch(image, credentials, flight.report)
+            failure = await with_own_login(
+                lambda login: self._fetch(image, login, flight.report),
+                image.reference,
+                credentials,
+                self._own_login,
+            )
         if failure is not None:
             return failure
         fetched = await find_image(self._client, image.reference)
@@ -187,6 +205,7 @@ class Puller:
             text = f"{image.reference} was removed while it was being pulled"
             return Refused(Refusal.IMAGE_NOT_FOUND, text, retryable=True)
         await self._note_time(image)
+        await self._tag_if_missing(image.reference)
         is_new = local is None or local["Id"] != fetched["Id"]
         return Pulled(fetched["Id"], fetched=is_new, platform=_platform(fetched))
 
@@ -201,18 +220,29 @@ class Puller:
             return True
         return now_ns - tagged_ns > image.pull_refresh_after_s * _NANOSECONDS
 
+    async def _tag_if_missing(self, reference: str) -> None:
+        """Give an image of `name:tag@digest` its tag, which serves when the registry is down.
+
+        A tag that exists stays: services without a pin may run it.
+        """
+        tagged = reference.partition("@")[0]
+        name, tag = name_and_tag(tagged)
+        if tagged != reference and await find_image(self._client, f"{name}:{tag}") is None:
+            path = f"/images/{in_path(reference)}/tag"
+            await self._client.call("POST", path, query={"repo": name, "tag": tag})
+
     async def _note_time(self, image: ImageOptions) -> None:
         """Tag the image again: the engine keeps the time of tags, and none of pulls."""
         if image.pull_policy is not PullPolicy.REFRESH or "@" in image.reference:
             return
-        name, tag = _name_and_tag(image.reference)
+        name, tag = name_and_tag(image.reference)
         path = f"/images/{in_path(image.reference)}/tag"
         await self._client.call("POST", path, query={"repo": name, "tag": tag})
 
     async def _fetch(
         self, image: ImageOptions, credentials: RegistryCredentials | None, tell: Progress
     ) -> Refused | None:
-        name, tag = _name_and_tag(image.reference)
+        name, tag = name_and_tag(image.reference)
         query = {"fromImage": name, "tag": tag}
         if image.platform:
             query["platform"] = image.platform
@@ -221,7 +251,7 @@ class Puller:
                 "POST",
                 "/images/create",
                 query=query,
-                headers=_auth_header(credentials, image.reference),
+                headers=auth_header(credentials, image.reference),
                 answer_timeout_s=self._silence_max_s,
             ) as stream:
                 if stream.status >= 400:
@@ -251,7 +281,7 @@ class Puller:
                 tell(progress)
 
 
-def _name_and_tag(reference: str) -> tuple[str, str]:
+def name_and_tag(reference: str) -> tuple[str, str]:
     """Split a reference into the name and its tag or digest; without one the tag is "latest"."""
     name, at, digest = reference.rpartition("@")
     if at:
@@ -260,7 +290,7 @@ def _name_and_tag(reference: str) -> tuple[str, str]:
     return (name, tag) if colon and "/" not in tag else (reference, "latest")
 
 
-def _fits(local: Answer, platform: str) -> bool:
+def fits(local: Answer, platform: str) -> bool:
     """Return whether a local image has the requested platform; empty: any."""
     if not platform:
         return True
@@ -286,7 +316,8 @@ def _absent(image: ImageOptions, local: Answer | None) -> Refused:
     return Refused(Refusal.WRONG_PLATFORM, text)
 
 
-def _auth_header(credentials: RegistryCredentials | None, reference: str) -> dict[str, str]:
+def auth_header(credentials: RegistryCredentials | None, reference: str) -> dict[str, str]:
+    """Return the header with which the engine logs in to the registry of an image."""
     if credentials is None:
         return {}
     registry = registry_of(reference)

@@ -54,12 +54,13 @@ from dray.node.runtime.interface import (
     VolumeRequest,
 )
 from dray.node.runtime.listener import Listener
-from dray.views import StorageAnswer, StoredImage, StoredVolume
+from dray.views import ImageInfo, ImageLookup, StorageAnswer, StoredImage, StoredVolume
 
 __all__ = ["FakeRuntime"]
 
 _PIECE_BYTES: Final = 64 * 1024
 _INPUT_PIECES_MAX: Final = 16
+_IMAGE_HEADER: Final = b"fake image for "
 _LAYER_BYTES: Final = 1000
 _MEMORY_BYTES: Final = 1024 * 1024
 _NANOSECONDS: Final = 1_000_000_000
@@ -179,7 +180,8 @@ class FakeRuntime:
         if image.pull_policy is PullPolicy.NEVER:
             kind = Refusal.IMAGE_NOT_FOUND if local is None else Refusal.WRONG_PLATFORM
             return Refused(kind, f"{reference} is not on this node, and its pull policy is never")
-        offered = engine.registry.get(reference)
+        tagged, _, digest = reference.partition("@")
+        offered = engine.registry.get(tagged if digest == image_digest(tagged) else reference)
         if offered is None:
             return Refused(Refusal.IMAGE_NOT_FOUND, f"manifest for {reference} not found")
         if image.platform not in ("", offered):
@@ -362,6 +364,46 @@ class FakeRuntime:
             _unpack(files, path, data)
         except tarfile.TarError as err:
             raise InvalidRequest("this is not a tar archive") from err
+
+    async def inspect_image(self, lookup: ImageLookup) -> ImageInfo:
+        """Return the id of a local image and its digests in its repository, if it is there."""
+        images = (await self._reach()).images
+        by_id = (name for name in images if image_digest(name) == lookup.image_id)
+        name = next(by_id, "") if lookup.image_id else lookup.reference
+        if name not in images or lookup.platform not in ("", images[name]):
+            return ImageInfo()
+        digests = (name.partition("@")[2],) if "@" in name else ()
+        return ImageInfo(image_id=image_digest(name), digests=digests)
+
+    async def resolve_image(
+        self, reference: str, credentials: RegistryCredentials | None
+    ) -> str | Refused:
+        """Return the digest that a registry has for a reference; of its index, if it has one."""
+        tagged, _, digest = reference.partition("@")
+        if tagged in (await self._reach()).registry and digest in ("", image_digest(tagged)):
+            return image_digest(tagged)
+        return Refused(Refusal.IMAGE_NOT_FOUND, f"manifest for {reference} not found")
+
+    @contextlib.asynccontextmanager
+    async def save_image(self, image_id: str) -> AsyncIterator[AsyncIterator[bytes]]:
+        """Read an image as an archive without tags; raises `NotFound` if it is missing."""
+        images = (await self._reach()).images
+        found = [platform for name, platform in images.items() if image_digest(name) == image_id]
+        if not found:
+            raise NotFound(f"No such image: {image_id}")
+
+        async def pieces() -> AsyncIterator[bytes]:
+            yield _IMAGE_HEADER
+            yield found[0].encode()
+
+        yield pieces()
+
+    async def import_image(self, reference: str, chunks: AsyncIterator[bytes]) -> None:
+        """Load an archive of `save_image` under a tag; raises `InvalidRequest` if it is none."""
+        data = b"".join([chunk async for chunk in chunks])
+        if not data.startswith(_IMAGE_HEADER):
+            raise InvalidRequest("not an archive of an image")
+        (await self._reach()).images[reference] = data.removeprefix(_IMAGE_HEADER).decode()
 
     async def load_image(self, reference: str, image_id: str, chunks: AsyncIterator[bytes]) -> None:
         """Load an image from an archive, unless the engine has it."""

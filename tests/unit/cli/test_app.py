@@ -102,7 +102,7 @@ def test_no_verb_shows_the_help(capsys: Capture) -> None:
     "arguments",
     [
         ["--ansi", "never", "up"],
-        ["up", "-d", "--pull=always"],
+        ["up", "-d", "--no-start"],
         ["exec", "-d", "web", "ls"],
         ["up", "--scale", "web"],
         ["versio"],

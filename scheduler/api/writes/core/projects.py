@@ -43,6 +43,7 @@ from dray.scheduler.api.writes.core.draft import Call, Draft, check_revision
 from dray.scheduler.api.writes.core.rules.checks import REPLICAS_MAX, check_project, check_room
 from dray.scheduler.api.writes.core.rules.contents import without_bytes
 from dray.scheduler.api.writes.core.rules.full_names import check_full_names
+from dray.scheduler.api.writes.core.rules.image_pins import with_pins
 from dray.scheduler.api.writes.core.rules.published_ports import with_ports
 from dray.scheduler.api.writes.core.rules.scaled import as_scaled, check_scale, project_as_scaled
 from dray.scheduler.api.writes.core.rules.undo import undo_of
@@ -124,7 +125,7 @@ def apply_project(
     check_room(snapshot, project, wanted.spec.services)
     check_full_names(snapshot, wanted.spec)
     _refuse_removing(record)
-    services = tuple(project_as_scaled(wanted.spec, before))
+    services = tuple(project_as_scaled(with_pins(wanted.spec, before), before))
     spec = with_volumes(snapshot, dataclasses.replace(wanted.spec, services=services))
     absent = before.keys() - {service.name for service in spec.services}
     removed = absent if wanted.remove_absent_services else absent & _named(wanted, "services")

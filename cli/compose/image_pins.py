@@ -1,0 +1,262 @@
+"""Pins the images of a project to digests, so that all tasks of a revision run one image.
+
+Nodes do the lookups: they reach the registries and may have logins that this machine lacks. A pin
+is only made of a digest that the registry confirms to the project, because a pin also entitles the
+project to copy the image between nodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+from dray.cli.compose.pin_rules import (
+    Evidence,
+    Need,
+    Outcome,
+    decide,
+    lookups_for,
+    need_of,
+    stored_pin,
+)
+from dray.clock import Clock, SystemClock
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
+from dray.images import LOOKUPS_MAX, registry_of
+from dray.model import NodeCondition
+from dray.views import ImageInfo, ImageLookup, ImageQuery, SlotState
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from dray.client import Client
+    from dray.model import ImagePin, ProjectSpec, ServiceSpec
+
+__all__ = ["pin_images"]
+
+NODES_MAX: Final = 8  # that are asked for their local images
+REGISTRY_NODES_MAX: Final = 3  # that try a registry, one after the other
+NAMED_MAX: Final = 100  # services whose tasks are listed by name; of more, all tasks are
+ENGINE_TIMEOUT_S: Final = 5.0
+REGISTRY_TIMEOUT_S: Final = 20.0  # without a result; after half of it no further node is asked
+
+_HAS_IMAGE: Final = (SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.UNKNOWN)
+
+
+async def pin_images(
+    client: Client,
+    project: ProjectSpec,
+    credentials: Mapping[str, bytes],
+    warn: Callable[[str], None],
+    *,
+    pull: str,
+    clock: Clock | None = None,
+) -> ProjectSpec:
+    """Return the project with the pins that its services are to have.
+
+    Args:
+        client: The cluster.
+        project: What is about to be applied.
+        credentials: Entries of Docker's `auths` as JSON, by registry.
+        warn: Called for each image that could not be pinned.
+        pull: "always" or "missing", instead of each service's `pull_policy`; empty: that counts.
+        clock: None: the system's.
+
+    Raises:
+        FailedPrecondition: `pull` is "always", and the registry of an image gave no digest.
+    """
+    now_unix_s = (clock or SystemClock()).unix_s()
+    stored = await _stored_services(client, project.name)
+    needs = {
+        service.name: need_of(service, stored.get(service.name), pull, now_unix_s)
+        for service in project.services
+    }
+    project = _with_pins(
+        project,
+        {
+            service.name: stored_pin(service, stored.get(service.name))
+            for service in project.services
+        },
+    )
+    unsettled = [service for service in project.services if needs[service.name] is not Need.NOTHING]
+    if not unsettled:
+        return project
+    cluster = _Cluster(client, project.name, credentials)
+    evidence = await cluster.gather(unsettled, stored, needs)
+    if cluster.is_too_old:
+        if pull == "always":
+            raise FailedPrecondition(
+                "--pull needs a newer version of dray on the managers and nodes",
+                hint="upgrade them, or use `pull_policy: always` with --force-recreate",
+            )
+        return project
+    outcomes: dict[str, Outcome] = {}
+    for service in unsettled:
+        name = service.name
+        outcomes[name] = decide(service, stored.get(name), needs[name], evidence[name], now_unix_s)
+        if outcomes[name].is_pull_failed and pull == "always":
+            raise FailedPrecondition(
+                f"{outcomes[name].warning}; nothing was changed",
+                hint="log in with `docker login`, retry, or omit --pull",
+                context={"field": f"services.{name}.image"},
+            )
+    for warning in dict.fromkeys(outcome.warning for outcome in outcomes.values()):
+        if warning:
+            warn(f"warning: {warning}")
+    return _with_pins(project, {name: outcome.pin for name, outcome in outcomes.items()})
+
+
+def _with_pins(project: ProjectSpec, pins: Mapping[str, ImagePin | None]) -> ProjectSpec:
+    services = tuple(
+        dataclasses.replace(service, image_pin=pins.get(service.name, service.image_pin))
+        for service in project.services
+    )
+    return dataclasses.replace(project, services=services)
+
+
+async def _stored_services(client: Client, project: str) -> dict[str, ServiceSpec]:
+    try:
+        spec = (await client.get_project(project, with_environment=False)).spec
+    except NotFound:
+        return {}
+    return {service.name: service for service in spec.services} if spec else {}
+
+
+class _Cluster:
+    """Collects what nodes and registries know of images."""
+
+    def __init__(self, client: Client, project: str, credentials: Mapping[str, bytes]) -> None:
+        self._client = client
+        self._project = project
+        self._credentials = credentials
+        self._has_response = False
+        self._has_old_peer = False
+
+    @property
+    def is_too_old(self) -> bool:
+        """Whether the scheduler, or every node that was asked, does not know the request."""
+        return self._has_old_peer and not self._has_response
+
+    async def gather(
+        self,
+        services: Sequence[ServiceSpec],
+        stored: Mapping[str, ServiceSpec],
+        needs: Mapping[str, Need],
+    ) -> dict[str, Evidence]:
+        """Return the evidence for each service."""
+        listed = (await self._client.list_nodes()).nodes
+        ready = [node.record.name for node in listed if node.condition is NodeCondition.READY]
+        unpinned = [
+            service.name
+            for service in services
+            if service.name in stored and stored[service.name].image_pin is None
+        ]
+        running = await self._running_images(unpinned)
+        asked: dict[str, set[ImageLookup]] = {node: set() for node in ready[:NODES_MAX]}
+        for lookups in asked.values():
+            lookups.update(ImageLookup(_reference(service)) for service in services)
+        for service in services:
+            for image_id, node in running.get(service.name, {}).items():
+                if node in ready and image_id:
+                    asked.setdefault(node, set()).add(ImageLookup(_reference(service), image_id))
+        responses = await asyncio.gather(*(self._ask_engine(*item) for item in asked.items()))
+        local = {node: found for node, found in zip(asked, responses, strict=True) if found}
+        evidence = {
+            service.name: _local_evidence(service, local, running.get(service.name, {}))
+            for service in services
+        }
+        references = {
+            reference
+            for service in services
+            for reference in lookups_for(service, needs[service.name], evidence[service.name])
+        }
+        registry = await self._ask_registries(list(local)[:REGISTRY_NODES_MAX], references)
+        return {
+            name: dataclasses.replace(found, registry=registry) for name, found in evidence.items()
+        }
+
+    async def _running_images(self, services: Sequence[str]) -> dict[str, dict[str, str]]:
+        """Return the ids of the images that services run, each with one node; "" is unknown."""
+        if not services:
+            return {}
+        named = sorted(services) if len(services) <= NAMED_MAX else ()
+        images: dict[str, dict[str, str]] = {}
+        for task in (await self._client.list_tasks(self._project, named)).tasks:
+            image_id = task.observed.image_digest if task.observed else ""
+            if not task.is_stopping and (image_id or task.state in _HAS_IMAGE):
+                images.setdefault(task.slot.service, {}).setdefault(image_id, task.node_name)
+        return images
+
+    async def _ask_engine(
+        self, node: str, lookups: Iterable[ImageLookup]
+    ) -> dict[ImageLookup, ImageInfo]:
+        found: dict[ImageLookup, ImageInfo] = {}
+        await self._ask(node, list(lookups), found, in_registry=False)
+        return found
+
+    async def _ask_registries(
+        self, nodes: Sequence[str], references: Iterable[str]
+    ) -> dict[str, ImageInfo]:
+        """Return what registries say, by reference; what one node fails at, the next one tries."""
+        lookups = [
+            ImageLookup(reference, auth=self._credentials.get(registry_of(reference), b""))
+            for reference in sorted(references)
+        ]
+        found: dict[ImageLookup, ImageInfo] = {}
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + REGISTRY_TIMEOUT_S / 2
+        for node in nodes:
+            left = [item for item in lookups if item not in found or not found[item].digests]
+            if not left or loop.time() > deadline_s:
+                break
+            await self._ask(node, left, found, in_registry=True)
+        return {lookup.reference: info for lookup, info in found.items()}
+
+    async def _ask(
+        self,
+        node: str,
+        lookups: Sequence[ImageLookup],
+        found: dict[ImageLookup, ImageInfo],
+        *,
+        in_registry: bool,
+    ) -> None:
+        """Add what a node finds to `found`; a node that fails or is silent adds nothing more."""
+        timeout_s = REGISTRY_TIMEOUT_S if in_registry else ENGINE_TIMEOUT_S
+        loop = asyncio.get_running_loop()
+        try:
+            async with asyncio.timeout(timeout_s) as silence:
+                for first in range(0, len(lookups), LOOKUPS_MAX):
+                    batch = tuple(lookups[first : first + LOOKUPS_MAX])
+                    query = ImageQuery(batch, in_registry)
+                    results = self._client.inspect_images(node, query, project=self._project)
+                    async with contextlib.aclosing(results):
+                        async for info in results:
+                            self._has_response = True
+                            silence.reschedule(loop.time() + timeout_s)
+                            if 0 <= info.index < len(batch):
+                                found[batch[info.index]] = info
+        except TimeoutError:
+            return
+        except DrayError as error:
+            self._has_old_peer |= error.code is ErrorCode.UNIMPLEMENTED
+
+
+def _reference(service: ServiceSpec) -> str:
+    return service.task.container.image.reference
+
+
+def _local_evidence(
+    service: ServiceSpec,
+    local: Mapping[str, Mapping[ImageLookup, ImageInfo]],
+    running: Mapping[str, str],
+) -> Evidence:
+    by_tag = ImageLookup(_reference(service))
+    return Evidence(
+        on_nodes=tuple(found[by_tag] for found in local.values() if by_tag in found),
+        running=tuple(
+            local.get(node, {}).get(ImageLookup(by_tag.reference, image_id), ImageInfo())
+            for image_id, node in running.items()
+        ),
+    )

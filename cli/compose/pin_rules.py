@@ -1,0 +1,236 @@
+"""Decides which digest the image of a service is pinned to. Pure."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+
+from dray.images import is_digest, is_sent, names_registry, short_digests
+from dray.model import GLOBAL_KINDS, ImagePin, PullPolicy, ServiceSpec
+from dray.views import ImageInfo
+
+__all__ = ["Evidence", "Need", "Outcome", "decide", "lookups_for", "need_of", "stored_pin"]
+
+
+class Need(enum.Enum):
+    """What has to be found out about the image of a service."""
+
+    NOTHING = 1
+    """It keeps its pin, or gets none."""
+    FIRST = 2
+    """The image is new to the service: what its tag means now."""
+    ADOPT = 3
+    """The service has the image without a pin: which one it runs."""
+    NEWEST = 4
+    """Whether the tag has moved."""
+
+
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    """What is known of the image of one service.
+
+    Attributes:
+        on_nodes: What its tag means on each node that responded.
+        running: The distinct images that its tasks have; one without an id is unknown.
+        registry: What registries said, by reference.
+    """
+
+    on_nodes: tuple[ImageInfo, ...] = ()
+    running: tuple[ImageInfo, ...] = ()
+    registry: Mapping[str, ImageInfo] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The pin of a service (None: it has none), and what its user should know.
+
+    Attributes:
+        pin: The pin.
+        warning: Why there is none, or why it was not checked; empty: nothing to say.
+        is_pull_failed: The newest image was wanted, and its registry did not name it.
+    """
+
+    pin: ImagePin | None = None
+    warning: str = ""
+    is_pull_failed: bool = False
+
+
+def stored_pin(service: ServiceSpec, stored: ServiceSpec | None) -> ImagePin | None:
+    """Return the pin that the cluster has for a service's image, if it still applies."""
+    if stored is None or not _has_same_tag(service, stored) or not _may_pin(service):
+        return None
+    return stored.image_pin
+
+
+def _has_same_tag(service: ServiceSpec, stored: ServiceSpec | None) -> bool:
+    reference = service.task.container.image.reference
+    return stored is not None and stored.task.container.image.reference == reference
+
+
+def _may_pin(service: ServiceSpec) -> bool:
+    image = service.task.container.image
+    is_local = image.pull_policy is PullPolicy.NEVER or is_sent(image.reference)
+    return not is_local and not _pulls_per_run(service)
+
+
+def need_of(service: ServiceSpec, stored: ServiceSpec | None, pull: str, now_unix_s: float) -> Need:
+    """Return what has to be found out.
+
+    Args:
+        service: As the file has it.
+        stored: As the cluster has it; None: it is new.
+        pull: "always" or "missing", instead of its `pull_policy`; empty: that counts.
+        now_unix_s: The time.
+    """
+    image = service.task.container.image
+    if not _may_pin(service):
+        return Need.NOTHING
+    is_same, pin = _has_same_tag(service, stored), stored_pin(service, stored)
+    if "@" in image.reference:
+        return Need.FIRST if pin is None else Need.NOTHING
+    if pull == "always":
+        return Need.NEWEST
+    if not is_same:
+        return Need.FIRST
+    if pin is None:
+        return Need.ADOPT
+    is_old = now_unix_s - pin.resolved_unix_s > image.pull_refresh_after_s
+    is_due = image.pull_policy is PullPolicy.ALWAYS or (
+        image.pull_policy is PullPolicy.REFRESH and is_old
+    )
+    return Need.NEWEST if is_due and not pull else Need.NOTHING
+
+
+def _pulls_per_run(service: ServiceSpec) -> bool:
+    """Return whether a scheduled job of one task asks for the newest image in every run."""
+    is_single = service.mode.replicas <= 1 and service.mode.kind not in GLOBAL_KINDS
+    is_refreshed = service.task.container.image.pull_policy is not PullPolicy.MISSING
+    return bool(service.dray.schedule) and is_single and is_refreshed
+
+
+def lookups_for(service: ServiceSpec, need: Need, evidence: Evidence) -> list[str]:
+    """Return the references whose registry has to be asked."""
+    reference = service.task.container.image.reference
+    if "@" in reference:
+        return [reference]
+    present = _in_use(evidence) if need is Need.ADOPT else ()
+    if not present and need is not Need.NEWEST and _is_everywhere(service, evidence):
+        present = evidence.on_nodes
+        if any(image.digests for image in present):
+            return [reference, *_by_digest(reference, present)]
+    return _by_digest(reference, present) if present else [reference]
+
+
+def decide(
+    service: ServiceSpec,
+    stored: ServiceSpec | None,
+    need: Need,
+    evidence: Evidence,
+    now_unix_s: float,
+) -> Outcome:
+    """Return the pin of a service; see `need_of` for the arguments."""
+    reference = service.task.container.image.reference
+    newest = _digest(reference, evidence)
+    if "@" in reference:  # it is one image anyway
+        is_confirmed = newest == reference.partition("@")[2]
+        return Outcome(ImagePin(newest, now_unix_s, is_adopted=True) if is_confirmed else None)
+    if need is Need.ADOPT and (in_use := _in_use(evidence)):
+        return _adopt(service, in_use, evidence, now_unix_s)
+    is_same, pin = _has_same_tag(service, stored), stored_pin(service, stored)
+    if need is not Need.NEWEST and _is_local_build(service, evidence):
+        return _unpinned(reference, evidence, "the nodes' image is not known to its registry")
+    if not newest:
+        problem = _problem(reference, evidence)
+        if pin is not None:
+            return Outcome(pin, f"cannot check for a newer {reference}: {problem}", True)
+        outcome = _unpinned(reference, evidence, problem)
+        is_pulled = bool(outcome.warning) and not _is_on_nodes_only(evidence)
+        return Outcome(None, outcome.warning, is_pull_failed=need is Need.NEWEST and is_pulled)
+    if pin is not None:
+        return Outcome(pin if pin.digest == newest else ImagePin(newest, now_unix_s))
+    is_in_use = is_same and all(newest in image.digests for image in _in_use(evidence))
+    return Outcome(ImagePin(newest, now_unix_s, is_adopted=is_in_use))
+
+
+def _adopt(
+    service: ServiceSpec, in_use: tuple[ImageInfo, ...], evidence: Evidence, now_unix_s: float
+) -> Outcome:
+    """Pin the image that a service has already, or nothing."""
+    reference = service.task.container.image.reference
+    if not all(image.image_id for image in in_use):
+        return _unpinned(reference, evidence, f"a node of {service.name} did not report its image")
+    shared = _by_digest(reference, in_use)
+    for candidate in shared:
+        if digest := _digest(candidate, evidence):
+            return Outcome(ImagePin(digest, now_unix_s, is_adopted=True))
+    if shared:
+        return _unpinned(reference, evidence, _problem(shared[0], evidence))
+    if len({image.image_id for image in in_use}) > 1 and any(image.digests for image in in_use):
+        return Outcome(
+            warning=f"the nodes of {service.name} have different images for {reference}; "
+            "`dray up --pull` gives all tasks the newest one"
+        )
+    return _unpinned(reference, evidence, "the nodes' image is not known to its registry")
+
+
+def _in_use(evidence: Evidence) -> tuple[ImageInfo, ...]:
+    """Return the images that tasks have; without tasks, those that the next ones would get."""
+    return evidence.running or tuple(image for image in evidence.on_nodes if image.image_id)
+
+
+def _is_everywhere(service: ServiceSpec, evidence: Evidence) -> bool:
+    """Return whether no node would pull the image."""
+    is_missing_only = service.task.container.image.pull_policy is PullPolicy.MISSING
+    on_nodes = evidence.on_nodes
+    return is_missing_only and bool(on_nodes) and all(image.image_id for image in on_nodes)
+
+
+def _is_local_build(service: ServiceSpec, evidence: Evidence) -> bool:
+    """Return whether all nodes have an image that the registry's must not displace.
+
+    With containerd's store a built image has a digest too, which its registry does not know.
+    """
+    if not _is_everywhere(service, evidence):
+        return False
+    if _is_on_nodes_only(evidence):
+        return True
+    reference = service.task.container.image.reference
+    newest = _digest(reference, evidence)
+    has_own_digest = all(image.digests == (image.image_id,) for image in evidence.on_nodes)
+    shared = _by_digest(reference, evidence.on_nodes)
+    return bool(newest and shared) and has_own_digest and not _digest(shared[0], evidence)
+
+
+def _is_on_nodes_only(evidence: Evidence) -> bool:
+    """Return whether nodes have the image, and none has pulled it."""
+    present = [image for image in evidence.on_nodes if image.image_id]
+    return bool(present) and not any(image.digests for image in present)
+
+
+def _by_digest(reference: str, images: Iterable[ImageInfo]) -> list[str]:
+    """Return references to the digests that all images have."""
+    shared = set.intersection(*(set(image.digests) for image in images))
+    return [f"{reference}@{digest}" for digest in sorted(shared) if is_digest(digest)]
+
+
+def _digest(reference: str, evidence: Evidence) -> str:
+    digests = evidence.registry.get(reference, ImageInfo()).digests
+    return next(filter(is_digest, digests), "")
+
+
+def _problem(reference: str, evidence: Evidence) -> str:
+    problem = evidence.registry.get(reference, ImageInfo()).problem
+    return short_digests(problem) or "no node got a response from its registry"
+
+
+def _unpinned(reference: str, evidence: Evidence, reason: str) -> Outcome:
+    """Return no pin, with a warning unless all nodes have one image that no registry gave them."""
+    ids = {image.image_id for image in evidence.on_nodes}
+    is_pulled = any(set(image.digests) - {image.image_id} for image in evidence.on_nodes)
+    if len(ids) == 1 and "" not in ids and not is_pulled and not names_registry(reference):
+        return Outcome()
+    return Outcome(
+        warning=f"{reference} is not pinned to a digest, so nodes may run different images: "
+        + reason
+    )

@@ -1,0 +1,200 @@
+"""Registry logins of this machine, read as Docker's own command reads them.
+
+The first that has an entry counts: DOCKER_AUTH_CONFIG, the credential helper of the registry or of
+all registries, and `auths` of Docker's `config.json`.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import json
+import subprocess
+from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+from dray.errors import FailedPrecondition
+from dray.images import DOCKER_HUB
+
+__all__ = ["credentials_of"]
+
+CONFIG_BYTES_MAX: Final = 1_048_576
+HELPER_LIMIT_S: Final = 30.0
+WORDS_MAX: Final = 300  # characters of a helper's complaint
+VARIABLE: Final = "DOCKER_AUTH_CONFIG"
+
+_HUB_KEYS: Final = ("https://index.docker.io/v1/", "index.docker.io", "docker.io")
+_NOT_FOUND: Final = "credentials not found"  # how every helper says that it has no entry
+_NAMELESS: Final = "<token>"  # a helper's name for who logs in by an identity token
+_TOKENS: Final = ("identitytoken", "registrytoken")
+
+_Entry: TypeAlias = dict[str, str]
+_Warn: TypeAlias = Callable[[str], None]
+
+
+def credentials_of(
+    registries: Iterable[str], environment: Mapping[str, str], warn: _Warn = lambda _: None
+) -> dict[str, bytes]:
+    """Return how to log in to registries, as `docker login` left it on this machine.
+
+    Args:
+        registries: Hosts; DOCKER_HUB for Docker's own.
+        environment: DOCKER_AUTH_CONFIG has entries; DOCKER_CONFIG and HOME say where the file is.
+        warn: Told what cannot be used.
+
+    Returns:
+        Entries of Docker's `auths` as JSON, of those registries that have one.
+
+    Raises:
+        FailedPrecondition: The file is malformed, or a credential helper fails.
+    """
+    folder = environment.get("DOCKER_CONFIG") or str(Path(environment.get("HOME", "/")) / ".docker")
+    path = Path(folder) / "config.json"
+    config = _config(path)
+    first = _from_variable(environment.get(VARIABLE, ""), warn)
+    found = {}
+    for registry in sorted(set(registries)):
+        entry = _among(first, registry) or _from_config(registry, config, path, warn)
+        if entry:
+            found[registry] = json.dumps(entry, sort_keys=True).encode()
+    return found
+
+
+# ---- where entries are ---------------------------------------------------------------------------
+
+
+def _from_variable(text: str, warn: _Warn) -> Mapping[str, _Entry]:
+    """Return the entries of DOCKER_AUTH_CONFIG; like Docker, go on without it if it is malformed.
+
+    A message shows nothing of its content.
+    """
+    if not text.strip():
+        return {}
+    try:
+        auths = _table(json.loads(text), "auths")
+        return {str(key): _usable(entry) for key, entry in auths.items()}
+    except (ValueError, TypeError) as error:
+        why = "no JSON" if isinstance(error, json.JSONDecodeError) else str(error)
+        warn(f"warning: {VARIABLE} is not used: {why}")
+        return {}
+
+
+def _config(path: Path) -> Mapping[str, Any]:
+    try:
+        with path.open("rb") as file:
+            content = file.read(CONFIG_BYTES_MAX + 1)
+        config = json.loads(content) if content.strip() else {}
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError) as error:
+        raise FailedPrecondition(f"{path} cannot be read: {error}") from error
+    if not isinstance(config, dict):
+        raise FailedPrecondition(f"{path} is not a JSON object")
+    return config
+
+
+def _from_config(registry: str, config: Mapping[str, Any], path: Path, warn: _Warn) -> _Entry:
+    keys = _HUB_KEYS if registry == DOCKER_HUB else (registry, f"https://{registry}")
+    try:
+        helpers = _table(config, "credHelpers")
+        named = next((key for key in keys if key in helpers), None)
+        # An empty name is how one registry is kept out of the helper of all.
+        helper = config.get("credsStore") if named is None else helpers[named]
+        if helper:
+            return _from_helper(str(helper), keys[0], warn)
+        return _usable(_among(_table(config, "auths"), registry))
+    except (ValueError, TypeError) as error:
+        raise FailedPrecondition(
+            f"{path} has no valid credentials for {registry}: {error}",
+            hint=f"run `docker login {registry}` again",
+        ) from error
+
+
+def _table(config: Any, key: str) -> Mapping[str, Any]:
+    """Return an object of an object; one that is missing or null is empty."""
+    found = config.get(key) if isinstance(config, dict) else config
+    if found is not None and not isinstance(found, dict):
+        raise TypeError(f"{key} is not an object")
+    return found or {}
+
+
+def _among(auths: Mapping[str, Any], registry: str) -> Any:
+    """Return the entry of a registry: under its host, or as older files have it, under a URL."""
+    if registry == DOCKER_HUB:
+        return next((auths[key] for key in _HUB_KEYS if auths.get(key)), {})
+    if auths.get(registry):
+        return auths[registry]
+    return next((entry for key, entry in auths.items() if entry and _host(key) == registry), {})
+
+
+def _host(key: str) -> str:
+    return (key.partition("://")[2] or key).partition("/")[0]
+
+
+# ---- what an entry says --------------------------------------------------------------------------
+
+
+def _usable(entry: Any) -> _Entry:
+    """Return what of an entry logs in, in the form that nodes of every release read.
+
+    `az acr login` writes an identity token beside a name without a password.
+
+    Raises:
+        ValueError: Its `auth` is not what Docker writes.
+    """
+    if not isinstance(entry, dict):
+        raise TypeError("an entry is not an object")
+    name, password = str(entry.get("username") or ""), str(entry.get("password") or "")
+    if entry.get("auth"):
+        name, password = _decoded(str(entry["auth"]))
+    found = {key: str(entry[key]) for key in _TOKENS if entry.get(key)}
+    if name:
+        found["auth"] = _encoded(name, password)
+    return found
+
+
+def _decoded(auth: str) -> tuple[str, str]:
+    try:
+        text = base64.b64decode("".join(auth.split()), validate=True).decode()
+    except (binascii.Error, UnicodeDecodeError):
+        text = ""
+    name, colon, password = text.partition(":")
+    if not name or not colon:
+        raise ValueError("`auth` is not the base 64 of a name, a colon and a password")
+    return name, password.strip("\0")
+
+
+def _encoded(name: str, password: str) -> str:
+    return base64.b64encode(f"{name}:{password}".encode()).decode()
+
+
+def _from_helper(helper: str, server: str, warn: _Warn) -> _Entry:
+    command = (f"docker-credential-{helper}", "get")
+    try:
+        done = subprocess.run(
+            command,
+            input=server,
+            capture_output=True,
+            text=True,
+            timeout=HELPER_LIMIT_S,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise FailedPrecondition(f"cannot run {command[0]}: {error}") from error
+    if done.returncode:
+        words = " ".join((done.stdout or done.stderr).split())
+        if words and _NOT_FOUND not in words:
+            text = f"{command[0]} returned no login for {server}"
+            warn(f"warning: {text}: {words[:WORDS_MAX]}")
+        return {}
+    try:
+        told = json.loads(done.stdout)
+        name, secret = str(told["Username"]), str(told["Secret"])
+    except (ValueError, KeyError, TypeError) as error:
+        raise FailedPrecondition(
+            f"{command[0]} did not return credentials in Docker's format"
+        ) from error
+    if name == _NAMELESS:
+        return {"identitytoken": secret}
+    return {"auth": _encoded(name, secret)} if name else {}

@@ -1,0 +1,68 @@
+"""Answers the leader's questions about images: their digests, and their content for other nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from dataclasses import replace
+from typing import Final
+
+from dray.errors import NotFound
+from dray.images import copy_reference, registry_of
+from dray.node.runtime.core.logins import credentials_in
+from dray.node.runtime.interface import Refused, Runtime
+from dray.views import ImageInfo, ImageLookup, ImageQuery
+
+__all__ = ["inspect_images", "read_image"]
+
+LOOKUPS_AT_ONCE: Final = 8
+
+
+async def inspect_images(runtime: Runtime, query: ImageQuery) -> AsyncGenerator[ImageInfo, None]:
+    """Yield what is found about each image, so that a slow registry holds up no other."""
+    slots = asyncio.Semaphore(LOOKUPS_AT_ONCE)
+
+    async def inspect(index: int, lookup: ImageLookup) -> ImageInfo:
+        async with slots:
+            if query.in_registry:
+                return replace(await _resolve(runtime, lookup), index=index)
+            return replace(await runtime.inspect_image(lookup), index=index)
+
+    tasks = [asyncio.create_task(inspect(*item)) for item in enumerate(query.images)]
+    pending = set(tasks)
+    try:
+        while pending:
+            done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                yield task.result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _resolve(runtime: Runtime, lookup: ImageLookup) -> ImageInfo:
+    login = credentials_in(lookup.auth, registry_of(lookup.reference)) if lookup.auth else None
+    if isinstance(login, Refused):
+        return ImageInfo(problem=login.message)
+    digest = await runtime.resolve_image(lookup.reference, login)
+    if isinstance(digest, Refused):
+        return ImageInfo(problem=digest.message)
+    return ImageInfo(digests=(digest,))
+
+
+async def read_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[bytes, None]:
+    """Yield a local image, pulled or copied, as an archive without tags.
+
+    Raises:
+        NotFound: The node lacks it.
+    """
+    image = await runtime.inspect_image(lookup)
+    if not image.image_id and not lookup.image_id:
+        copy = replace(lookup, reference=copy_reference(lookup.reference))
+        image = await runtime.inspect_image(copy)
+    if not image.image_id:
+        raise NotFound(f"there is no image {lookup.reference} on this node")
+    async with runtime.save_image(image.image_id) as pieces:
+        async for piece in pieces:
+            yield piece

@@ -1,0 +1,130 @@
+"""Brings the image of a task to the node: from the engine, its registry, or another node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from dataclasses import replace
+from typing import Final, TypeAlias
+from weakref import WeakValueDictionary
+
+from dray.errors import DrayError, NotFound
+from dray.images import copy_reference, is_sent, short_digests
+from dray.model import ImageOptions, PullPolicy
+from dray.names import TaskId
+from dray.node.agent.core.container_request import Work
+from dray.node.agent.tasks.contents import ContentFiles
+from dray.node.runtime.interface import (
+    ContainerRequest,
+    Created,
+    Pulled,
+    PullProgress,
+    Refusal,
+    Refused,
+    Runtime,
+)
+
+__all__ = ["PeerImage", "TaskImages", "is_local_enough"]
+
+PeerImage: TypeAlias = Callable[[TaskId], AsyncGenerator[bytes, None]]
+"""Yields the archive of a task's image from another node; raises `NotFound` if none has it."""
+
+_Progress: TypeAlias = Callable[[PullProgress], None]
+_COPY_CANNOT_HELP: Final = (Refusal.DISK_FULL, Refusal.WRONG_PLATFORM, Refusal.INVALID)
+
+
+def is_local_enough(image: ImageOptions) -> bool:
+    """Return whether an image that is on the node needs no pull; a digest never changes."""
+    return image.pull_policy in (PullPolicy.MISSING, PullPolicy.NEVER) or "@" in image.reference
+
+
+class TaskImages:
+    """The images of the node's tasks."""
+
+    def __init__(self, runtime: Runtime, contents: ContentFiles, peer: PeerImage | None) -> None:
+        """Set where images come from; without `peer` none is copied."""
+        self._runtime = runtime
+        self._contents = contents
+        self._peer = peer
+        self._copying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    async def ensure(self, work: Work, progress: _Progress) -> Pulled | Refused:
+        """Bring the image of an attempt to the node, as its pull policy says.
+
+        Raises:
+            Unavailable: There is no leader to fetch the project's credentials from.
+        """
+        image = work.entry.template.container.image
+        if is_local_enough(image):  # first: credentials come from a leader, which may be away
+            local = await self._find_local(image)
+            if isinstance(local, Pulled):
+                return local
+            if image.pull_policy is PullPolicy.NEVER:
+                return _with_name(image, local)
+        credentials = await self._contents.credentials(image.reference, work.parts)
+        if isinstance(credentials, Refused):
+            return credentials
+        pulled = await self._runtime.pull(image, credentials=credentials, progress=progress)
+        if isinstance(pulled, Refused) and is_local_enough(image):
+            pulled = await self._copy(work, pulled, progress)
+        return pulled if isinstance(pulled, Pulled) else _with_name(image, pulled)
+
+    async def create(self, request: ContainerRequest) -> Created | Refused:
+        """Create a container, from the copy of its image if that was not pulled."""
+        created, image = await self._runtime.create(request), request.spec.image
+        is_missing = isinstance(created, Refused) and created.refusal is Refusal.IMAGE_NOT_FOUND
+        if not is_missing or "@" not in image.reference:
+            return created
+        copy = replace(image, reference=copy_reference(image.reference))
+        return await self._runtime.create(replace(request, spec=replace(request.spec, image=copy)))
+
+    async def _find_local(self, image: ImageOptions) -> Pulled | Refused:
+        """Return the image if it was pulled or copied before."""
+        never = replace(image, pull_policy=PullPolicy.NEVER)
+        found = await self._runtime.pull(never)
+        if isinstance(found, Pulled) or "@" not in image.reference:
+            return found
+        copy = await self._runtime.pull(replace(never, reference=copy_reference(image.reference)))
+        return copy if isinstance(copy, Pulled) else found
+
+    async def _copy(self, work: Work, refused: Refused, progress: _Progress) -> Pulled | Refused:
+        """Copy an image that could not be pulled; return `refused` if no other node has it."""
+        if self._peer is None or refused.refusal in _COPY_CANNOT_HELP:
+            return refused
+        image = work.entry.template.container.image
+        async with self._copying.setdefault(image.reference, asyncio.Lock()):
+            if isinstance(found := await self._find_local(image), Pulled):
+                return found  # another task has copied it meanwhile
+            try:
+                async with contextlib.aclosing(self._peer(work.task.task_id)) as pieces:
+                    first = await anext(pieces, b"")
+                    archive = _with_progress(first, pieces, progress)
+                    await self._runtime.import_image(copy_reference(image.reference), archive)
+            except NotFound:
+                return refused
+            except DrayError as error:
+                text = f"{refused.message}; copying it from another node failed: {error.message}"
+                return replace(refused, message=text, retryable=True)
+            found = await self._find_local(image)
+            return found if isinstance(found, Pulled) else refused
+
+
+async def _with_progress(
+    first: bytes, rest: AsyncIterator[bytes], progress: _Progress
+) -> AsyncIterator[bytes]:
+    size_bytes = len(first)
+    yield first
+    async for piece in rest:
+        size_bytes += len(piece)
+        progress(PullProgress(0, 0, size_bytes, 0, has_sizes=False))
+        yield piece
+
+
+def _with_name(image: ImageOptions, refused: Refused) -> Refused:
+    """Return a refusal whose message names the image."""
+    if refused.refusal is Refusal.IMAGE_NOT_FOUND and is_sent(image.reference):
+        text = f"{image.reference} was built by `dray up`, and is not on this node"
+        return replace(refused, message=f"{text}: run `dray up` again")
+    prefix = "" if image.reference in refused.message else f"image {image.reference}: "
+    return replace(refused, message=short_digests(prefix + refused.message))

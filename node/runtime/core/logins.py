@@ -1,0 +1,30 @@
+"""Reads an entry of Docker's `auths`. Pure."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import json
+
+from dray.node.runtime.interface import Refusal, Refused, RegistryCredentials
+
+__all__ = ["credentials_in"]
+
+
+def credentials_in(content: bytes, registry: str) -> RegistryCredentials | Refused:
+    """Return the credentials in an entry of Docker's `auths`: a password, or tokens."""
+    try:
+        entry = json.loads(content)
+        tokens = [str(entry.get(key) or "") for key in ("identitytoken", "registrytoken")]
+        if entry.get("auth"):
+            text = base64.b64decode(entry["auth"], validate=True).decode()
+            username, _, password = text.partition(":")
+            return RegistryCredentials(username, password, *tokens)
+        if any(tokens):
+            return RegistryCredentials("", "", *tokens)
+        return RegistryCredentials(str(entry["username"]), str(entry["password"]))
+    except (ValueError, KeyError, AttributeError, binascii.Error):
+        return Refused(
+            Refusal.IMAGE_DENIED,
+            f"the credentials for {registry} are not a valid entry of Docker's `auths`",
+        )

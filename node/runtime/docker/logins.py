@@ -1,0 +1,66 @@
+"""Retries a request to a registry with the node's own Docker login."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Final, TypeAlias, TypeVar
+
+from dray.errors import DrayError
+from dray.images import registry_of
+from dray.node.runtime.core.logins import credentials_in
+from dray.node.runtime.interface import Refusal, Refused, RegistryCredentials
+
+__all__ = ["OwnLogin", "read_own_login", "with_own_login"]
+
+_T = TypeVar("_T")
+
+OwnLogin: TypeAlias = Callable[[str], bytes]
+"""Returns the node's entry of Docker's `auths` for a registry, or nothing; blocks."""
+
+# Docker Hub reports a private image as missing, and limits the rate of anonymous pulls.
+_LOGIN_MAY_HELP: Final = (
+    Refusal.IMAGE_DENIED,
+    Refusal.IMAGE_NOT_FOUND,
+    Refusal.REGISTRY_UNREACHABLE,
+)
+
+
+def read_own_login(registry: str) -> bytes:
+    """Return the login of the daemon's user, from `config.json` or a credential helper; blocks.
+
+    Raises:
+        FailedPrecondition: The file is malformed, or the helper fails.
+    """
+    from dray.registry_logins import credentials_of
+
+    # systemd sets no HOME for a system service.
+    environment = {"HOME": os.path.expanduser("~"), **os.environ}  # noqa: TID251 - Docker's
+    return credentials_of((registry,), environment).get(registry, b"")
+
+
+async def with_own_login(
+    request: Callable[[RegistryCredentials | None], Awaitable[_T | Refused]],
+    reference: str,
+    credentials: RegistryCredentials | None,
+    own_login: OwnLogin | None,
+) -> _T | Refused:
+    """Make a request with a project's credentials and, if it is refused, with the node's."""
+    result = await request(credentials)
+    if not isinstance(result, Refused) or own_login is None:
+        return result
+    if result.refusal not in _LOGIN_MAY_HELP:
+        return result
+    registry = registry_of(reference)
+    try:
+        entry = await asyncio.to_thread(own_login, registry)
+    except DrayError as error:
+        return replace(result, message=f"{result.message}; the node's login: {error.message}")
+    own = credentials_in(entry, registry) if entry else None
+    if not isinstance(own, RegistryCredentials) or own == credentials:
+        return result
+    retried = await request(own)
+    is_denied = isinstance(retried, Refused) and retried.refusal is Refusal.IMAGE_DENIED
+    return result if is_denied else retried

@@ -1,0 +1,46 @@
+"""Every runtime resolves tags, runs images by their digest, and copies them."""
+
+from __future__ import annotations
+
+from dray.images import copy_reference, is_digest
+from dray.model import ImageOptions, PullPolicy
+from dray.node.runtime.interface import Pulled, Refusal, Refused
+from dray.views import ImageInfo, ImageLookup
+from tests.contract.runtime.rig import Rig, created
+
+
+async def test_an_image_is_pinned_and_its_copy_runs(rig: Rig) -> None:
+    """Resolving pulls nothing, and the copy needs neither the original nor its registry."""
+    async with rig.runtime() as runtime:
+        tagged = await rig.offer_image()
+        digest = await runtime.resolve_image(tagged, None)
+        assert isinstance(digest, str)
+        assert is_digest(digest)
+        pinned = f"{tagged}@{digest}"
+        assert await runtime.resolve_image(pinned, None) == digest
+        absent = await runtime.resolve_image(tagged.removesuffix(":1") + ":absent", None)
+        assert isinstance(absent, Refused)
+        assert absent.refusal is Refusal.IMAGE_NOT_FOUND
+        assert await runtime.inspect_image(ImageLookup(pinned)) == ImageInfo()
+
+        pulled = await runtime.pull(ImageOptions(pinned))
+        assert isinstance(pulled, Pulled)
+        found = ImageInfo(image_id=pulled.image_digest, digests=(digest,))
+        assert await runtime.inspect_image(ImageLookup(pinned)) == found
+        assert await runtime.inspect_image(ImageLookup(tagged, found.image_id)) == found
+        assert await runtime.inspect_image(ImageLookup(pinned, "", "linux/s390x")) == ImageInfo()
+        await runtime.remove(await created(runtime, rig.request(image=ImageOptions(pinned))))
+
+        async with runtime.save_image(found.image_id) as pieces:
+            archive = [piece async for piece in pieces]
+        assert await runtime.remove_image(found.image_id) is None
+        assert await runtime.inspect_image(ImageLookup(pinned)) == ImageInfo()
+
+        async def chunks():
+            for piece in archive:
+                yield piece
+
+        copy = ImageOptions(copy_reference(pinned), pull_policy=PullPolicy.NEVER)
+        await runtime.import_image(copy.reference, chunks())
+        assert isinstance(await runtime.pull(copy), Pulled)
+        await created(runtime, rig.request(image=copy))

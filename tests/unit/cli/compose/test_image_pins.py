@@ -1,0 +1,226 @@
+"""`dray up` pins tags to digests, and never to another image than the one that runs."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from dray.cli.compose.image_pins import pin_images
+from dray.errors import FailedPrecondition, NotFound, Unavailable, Unimplemented
+from dray.model import ImagePin, NodeCondition, ProjectSpec, PullPolicy, ServiceSpec
+from dray.views import GetProjectResponse, ImageInfo, ImageQuery, ListTasksResponse, SlotState, Task
+from tests.builders import a_service, a_slot
+
+TAG = "example.com/app:latest"
+OLD, NEW = "sha256:" + "1" * 64, "sha256:" + "2" * 64
+NOW_S = 1_000_000.0
+PULLED_OLD = ImageInfo(image_id="old-id", digests=(OLD,))
+PULLED_NEW = ImageInfo(image_id="new-id", digests=(NEW,))
+BUILT = ImageInfo(image_id="built-id")
+
+
+def web(reference=TAG, pin=None, policy=PullPolicy.MISSING, refresh_s=0.0) -> ServiceSpec:
+    """Return the service."""
+    service = a_service(image=reference)
+    container = service.task.container
+    image = replace(container.image, pull_policy=policy, pull_refresh_after_s=refresh_s)
+    task = replace(service.task, container=replace(container, image=image))
+    return replace(service, task=task, image_pin=pin)
+
+
+class Cluster:
+    """Two nodes, and a registry whose tag has moved from OLD to NEW."""
+
+    def __init__(self, stored: ServiceSpec | None = None) -> None:
+        self.stored = stored
+        self.registry = {TAG: NEW, f"{TAG}@{OLD}": OLD, f"{TAG}@{NEW}": NEW}
+        self.tagged: dict[str, ImageInfo] = {}
+        self.running: dict[str, ImageInfo] = {}
+        self.errors: dict[str, Exception] = {}
+        self.queries: list[ImageQuery] = []
+        self.warnings: list[str] = []
+
+    async def up(self, service: ServiceSpec | None = None, pull: str = "") -> ImagePin | None:
+        """Return the pin that `dray up` applies."""
+        project = ProjectSpec("shop", (service or web(),))
+        pinned = await pin_images(
+            self,
+            project,
+            {},
+            self.warnings.append,
+            pull=pull,
+            clock=SimpleNamespace(unix_s=lambda: NOW_S),
+        )
+        return pinned.services[0].image_pin
+
+    async def get_project(self, name: str, *, with_environment: bool) -> GetProjectResponse:
+        """Return what is stored."""
+        if self.stored is None:
+            raise NotFound(name)
+        return GetProjectResponse(spec=ProjectSpec(name, (self.stored,)))
+
+    async def list_nodes(self) -> SimpleNamespace:
+        """Return both nodes."""
+        records = (SimpleNamespace(name=name) for name in ("n1", "n2"))
+        ready = NodeCondition.READY
+        return SimpleNamespace(nodes=[SimpleNamespace(record=r, condition=ready) for r in records])
+
+    async def list_tasks(self, project: str, services: Sequence[str]) -> ListTasksResponse:
+        """Return a task for each running image."""
+        tasks = (
+            Task(
+                a_slot(1),
+                SlotState.RUNNING,
+                node_name=node,
+                observed=SimpleNamespace(image_digest=image.image_id),
+            )
+            for node, image in self.running.items()
+        )
+        return ListTasksResponse(tasks=tuple(tasks))
+
+    async def inspect_images(
+        self, node: str, query: ImageQuery, *, project: str
+    ) -> AsyncGenerator[ImageInfo, None]:
+        """Respond for a node."""
+        self.queries.append(query)
+        if node in self.errors:
+            raise self.errors[node]
+        for index, lookup in enumerate(query.images):
+            if not query.in_registry:
+                images = self.running if lookup.image_id else self.tagged
+                yield replace(images.get(node, ImageInfo()), index=index)
+            elif lookup.reference in self.registry:
+                yield ImageInfo(index, digests=(self.registry[lookup.reference],))
+            else:
+                yield ImageInfo(index, problem="unauthorized")
+
+
+async def test_a_new_image_is_pinned_to_the_digest_in_its_registry() -> None:
+    """Also if nodes have pulled the tag earlier, or one of them fails."""
+    cluster = Cluster()
+    assert await cluster.up() == ImagePin(NEW, NOW_S)
+    cluster.tagged = {"n1": PULLED_OLD, "n2": PULLED_OLD}
+    assert await cluster.up() == ImagePin(NEW, NOW_S)
+    cluster.errors["n1"] = Unavailable("gone")
+    assert await cluster.up() == ImagePin(NEW, NOW_S)
+    assert not cluster.warnings
+
+
+async def test_a_pin_stays_until_it_is_pulled_again() -> None:
+    """A repeated `up` asks no node; `--pull` changes the pin only if the tag has moved."""
+    cluster = Cluster(web(pin=ImagePin(OLD, 5.0)))
+    assert await cluster.up() == ImagePin(OLD, 5.0)
+    assert not cluster.queries
+    assert await cluster.up(pull="always") == ImagePin(NEW, NOW_S)
+    cluster.registry[TAG] = OLD
+    assert await cluster.up(pull="always") == ImagePin(OLD, 5.0)
+
+
+@pytest.mark.parametrize(
+    ("policy", "refresh_s", "pull", "digest"),
+    [
+        (PullPolicy.ALWAYS, 0.0, "", NEW),
+        (PullPolicy.ALWAYS, 0.0, "missing", OLD),
+        (PullPolicy.REFRESH, 50.0, "", NEW),
+        (PullPolicy.REFRESH, 500.0, "", OLD),
+        (PullPolicy.NEVER, 0.0, "always", None),
+    ],
+)
+async def test_the_pull_policy_says_when_a_tag_is_resolved(policy, refresh_s, pull, digest) -> None:
+    """The pin is 100 s old."""
+    service = web(policy=policy, refresh_s=refresh_s)
+    pin = await Cluster(replace(service, image_pin=ImagePin(OLD, NOW_S - 100))).up(service, pull)
+    assert (pin and pin.digest) == digest
+
+
+async def test_a_scheduled_job_is_pinned_unless_every_run_pulls() -> None:
+    """With `pull_policy: always` a nightly job gets the newest image without a `dray up`."""
+    for policy, pin in ((PullPolicy.MISSING, ImagePin(NEW, NOW_S)), (PullPolicy.ALWAYS, None)):
+        job = web(policy=policy)
+        assert await Cluster().up(replace(job, dray=replace(job.dray, schedule="@daily"))) == pin
+
+
+@pytest.mark.parametrize("policy", [PullPolicy.MISSING, PullPolicy.ALWAYS])
+async def test_a_service_of_an_older_release_is_pinned_to_what_it_runs(policy) -> None:
+    """Neither to the registry's tag nor to the node's, which have both moved."""
+    cluster = Cluster(web(policy=policy))
+    cluster.running, cluster.tagged = {"n1": PULLED_OLD}, {"n1": PULLED_NEW}
+    pin = await cluster.up(web(policy=policy))
+    assert pin == ImagePin(OLD, NOW_S, is_adopted=True)
+    assert web(pin=pin).keeps_tasks_of(web())
+    assert not web(pin=await cluster.up(pull="always")).keeps_tasks_of(web())
+
+
+async def test_a_stopped_service_is_pinned_to_what_its_nodes_have() -> None:
+    """A database does not return as a newer version."""
+    cluster = Cluster(web())
+    cluster.tagged = {"n2": PULLED_OLD}
+    assert await cluster.up() == ImagePin(OLD, NOW_S, is_adopted=True)
+
+
+async def test_replicas_that_differ_or_are_unknown_are_left_alone() -> None:
+    """The warning names the way out, which replaces them."""
+    cluster = Cluster(web())
+    cluster.running = {"n1": PULLED_OLD, "n2": PULLED_NEW}
+    assert await cluster.up() is None
+    assert "dray up --pull" in cluster.warnings[0]
+    assert await cluster.up(pull="always") == ImagePin(NEW, NOW_S)
+    cluster.errors["n1"] = Unavailable("gone")
+    assert await cluster.up() is None
+    assert "did not report its image" in cluster.warnings[1]
+
+
+async def test_what_the_registry_refuses_is_not_pinned() -> None:
+    """Not even to a digest on a node, which may be another project's private image."""
+    for stored in (None, web()):
+        cluster = Cluster(stored)
+        cluster.registry, cluster.tagged = {}, {"n1": PULLED_OLD}
+        assert await cluster.up() is None
+        assert await cluster.up(web(f"{TAG}@{OLD}")) is None
+        (warning,) = cluster.warnings
+        assert "not pinned" in warning
+        assert "unauthorized" in warning
+
+
+async def test_a_failed_check_keeps_the_pin_and_fails_an_explicit_pull() -> None:
+    """`--pull` does not report success when nothing was looked up."""
+    service = web(policy=PullPolicy.ALWAYS)
+    cluster = Cluster(replace(service, image_pin=ImagePin(OLD)))
+    cluster.registry = {}
+    assert await cluster.up(service) == ImagePin(OLD)
+    assert "cannot check" in cluster.warnings[0]
+    with pytest.raises(FailedPrecondition, match="unauthorized; nothing was changed"):
+        await cluster.up(service, "always")
+
+
+async def test_an_image_that_exists_only_on_nodes_needs_no_registry() -> None:
+    """A warning comes only if nodes differ."""
+    cluster = Cluster()
+    cluster.tagged = {"n1": BUILT, "n2": BUILT}
+    assert await cluster.up(web("app:1")) is None
+    assert not any(query.in_registry for query in cluster.queries)
+    assert await cluster.up(web("app:1"), "always") is None
+    assert not cluster.warnings
+    cluster.tagged["n2"] = ImageInfo(image_id="other-id")
+    assert await cluster.up(web("app:1")) is None
+    assert "not pinned" in cluster.warnings[0]
+
+
+async def test_a_build_in_the_store_of_containerd_is_not_displaced() -> None:
+    """It has a digest, which its registry does not know."""
+    cluster, own = Cluster(), "sha256:" + "3" * 64
+    cluster.tagged = dict.fromkeys(("n1", "n2"), ImageInfo(image_id=own, digests=(own,)))
+    assert await cluster.up() is None
+
+
+async def test_an_older_cluster_gets_no_pin() -> None:
+    """Its schedulers would refuse the field."""
+    cluster = Cluster()
+    cluster.errors = dict.fromkeys(("n1", "n2"), Unimplemented("unknown"))
+    assert await cluster.up() is None
+    assert not cluster.warnings
+    with pytest.raises(FailedPrecondition, match="newer version"):
+        await cluster.up(pull="always")

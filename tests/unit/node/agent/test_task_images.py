@@ -1,0 +1,98 @@
+"""A task gets its image although its registry refuses: from another node, or with a new login."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from dray.clock import SystemClock
+from dray.errors import FailedPrecondition, NotFound, Unavailable
+from dray.model import (
+    ImageOptions,
+    ProjectParts,
+    PullPolicy,
+)
+from dray.node.agent.core.container_request import Work, container_request
+from dray.node.agent.session.image_queries import read_image
+from dray.node.agent.tasks.contents import ContentFiles
+from dray.node.agent.tasks.images import TaskImages
+from dray.node.runtime.docker.logins import with_own_login
+from dray.node.runtime.fake.adapter import FakeRuntime
+from dray.node.runtime.fake.engine import FakeEngine
+from dray.node.runtime.interface import (
+    ContainerNetwork,
+    Created,
+    Pulled,
+    Refusal,
+    Refused,
+    RegistryCredentials,
+)
+from dray.views import ImageLookup
+from tests.node_agent import CLUSTER, Contents, a_task, an_entry
+
+PINNED = "example.com/app:latest@sha256:" + "1" * 64
+LOGIN = b'{"username": "me", "password": "new"}'
+
+
+def a_work(policy: PullPolicy = PullPolicy.MISSING) -> Work:
+    """Return an attempt with the pinned image."""
+    entry = an_entry(image=ImageOptions(PINNED, pull_policy=policy))
+    return Work(CLUSTER, "n1", a_task(), entry, ProjectParts("shop"), 1)
+
+
+def a_runtime(*images: str) -> FakeRuntime:
+    """Return an engine whose registry has nothing."""
+    return FakeRuntime(FakeEngine(SystemClock().unix_s, images=images))
+
+
+async def test_an_image_is_copied_once_and_runs_without_its_digest(tmp_path: Path) -> None:
+    """Tasks share the copy, and the node can pass it on."""
+    source, runtime, asked = a_runtime(PINNED), a_runtime(), []
+
+    def peer(task_id):
+        asked.append(task_id)
+        return read_image(source, ImageLookup(PINNED))
+
+    images = TaskImages(runtime, ContentFiles(Contents(), tmp_path, tmp_path), peer)
+    works = (a_work(), a_work(), a_work(PullPolicy.ALWAYS))
+    results = await asyncio.gather(*(images.ensure(work, lambda _: None) for work in works))
+    assert all(isinstance(result, Pulled) for result in results)
+    assert len(asked) == 1
+    request = container_request(a_work(), ContainerNetwork("none"), mounts=(), shared={})
+    assert isinstance(await images.create(request), Created)
+    assert [piece async for piece in read_image(runtime, ImageLookup(PINNED))]
+
+
+@pytest.mark.parametrize("error", [NotFound("no source"), Unavailable("broke off")])
+async def test_without_a_copy_the_reason_is_the_registrys(tmp_path: Path, error) -> None:
+    """A copy that broke off is retried; the message has no digest of 64 digits."""
+
+    async def peer(_):
+        yield b"fake"
+        raise error
+
+    images = TaskImages(a_runtime(), ContentFiles(Contents(), tmp_path, tmp_path), peer)
+    refused = await images.ensure(a_work(), lambda _: None)
+    assert isinstance(refused, Refused)
+    assert "latest@sha256:111111111111 not found" in refused.message
+    assert refused.retryable == isinstance(error, Unavailable)
+
+
+async def test_the_nodes_own_login_is_tried_after_the_projects() -> None:
+    """It is not read while the project's works, and a broken one is named."""
+    denied = Refused(Refusal.IMAGE_DENIED, "unauthorized")
+
+    async def request(login):
+        return "image" if login == RegistryCredentials("me", "new") else denied
+
+    def broken(registry):
+        raise FailedPrecondition(f"no helper for {registry}")
+
+    expired, valid = RegistryCredentials("me", "old"), RegistryCredentials("me", "new")
+    assert await with_own_login(request, PINNED, expired, lambda _: LOGIN) == "image"
+    assert await with_own_login(request, PINNED, None, lambda _: b"") == denied
+    assert await with_own_login(request, PINNED, valid, pytest.fail) == "image"
+    refused = await with_own_login(request, PINNED, expired, broken)
+    assert refused.message == "unauthorized; the node's login: no helper for example.com"

@@ -1,0 +1,49 @@
+"""An image is copied only to a project that has it already, or is pinned to it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.errors import PermissionDenied
+from dray.model import AttemptReport, AttemptState, ImagePin, Platform
+from dray.scheduler.nodes.core.image_sources import image_sources
+from dray.views import ImageLookup
+from tests.builders import a_record, a_service, a_slot, a_snapshot, a_task, node_id, task_id
+
+TAG, DIGEST = "example.com/app:1", "sha256:" + "1" * 64
+NODES = {node_id(1): Platform(), node_id(2): Platform(), node_id(3): Platform("linux", "arm64")}
+
+
+def sources(project: str, pin: ImagePin | None = None, node: int = 1):
+    """Return the sources for a task of a project on node 1, while `shop` runs on nodes 2 and 3."""
+    service = a_service(image=TAG)
+    records = [
+        a_record(replace(service, image_pin=pin if name == project else None), project=name)
+        for name in ("shop", "other")
+    ]
+    tasks = {n: [a_task(n, a_slot(n, project=project if n == 1 else "shop"))] for n in (1, 2, 3)}
+    attempts = {
+        task_id(n): AttemptReport(task_id(n), 1, AttemptState.RUNNING, image_digest=f"id{n}")
+        for n in (2, 3)
+    }
+    return image_sources(a_snapshot(records, tasks), attempts, NODES, node_id(node), task_id(1))
+
+
+def test_a_project_gets_the_image_of_its_own_tasks() -> None:
+    """From nodes of the same architecture."""
+    assert sources("shop") == [(node_id(2), ImageLookup(TAG, "id2", "linux/amd64"))]
+
+
+def test_another_project_does_not_get_it_by_its_name() -> None:
+    """Only by a pin, which the registry has confirmed to it."""
+    assert sources("other") == []
+    by_digest = ImageLookup(f"{TAG}@{DIGEST}", platform="linux/amd64")
+    assert sources("other", ImagePin(DIGEST)) == [(node_id(2), by_digest)]
+
+
+def test_a_node_gets_only_images_of_its_own_tasks() -> None:
+    """Task 1 is on node 1."""
+    with pytest.raises(PermissionDenied):
+        sources("shop", node=2)
