@@ -131,7 +131,10 @@ class Progress:
         """Return what became of it; the worst of what has ended counts."""
         by_name = {name: self._outcome_of(name, number) for name, number in self._wanted.items()}
         failed = {name for name, each in by_name.items() if each is Outcome.FAILED}
-        hopeless = self._waits_for(failed)
+        given_up = (Outcome.ROLLED_BACK, Outcome.PAUSED)
+        blocking = {name for name, each in by_name.items() if each in given_up}
+        blocking |= {name for name in failed if self._is_job(name)}
+        hopeless = self._waits_for(failed, blocking)
         found = [
             outcome
             for name, outcome in by_name.items()
@@ -142,8 +145,16 @@ class Progress:
                 return outcome
         return Outcome.PENDING if Outcome.PENDING in found else Outcome.CONVERGED
 
-    def _waits_for(self, failed: set[str]) -> set[str]:
-        """Return the services that wait for failed jobs to complete, or for such services."""
+    def _is_job(self, name: str) -> bool:
+        return self._services[name].record.spec.mode.kind in JOB_KINDS
+
+    def _waits_for(self, failed: set[str], blocking: set[str]) -> set[str]:
+        """Return the services that wait, directly or not, for something that will not happen.
+
+        Args:
+            failed: Services that will not complete.
+            blocking: Failed jobs and updates, which meet no condition at all.
+        """
         found: set[str] = set()
         while True:
             more = {
@@ -152,6 +163,7 @@ class Progress:
                 if name not in found
                 for each in service.record.spec.depends_on
                 if (each.service in failed and each.condition is _COMPLETED)
+                or (each.service in blocking and each.required)
                 or each.service in found
             }
             if not more:
@@ -175,19 +187,22 @@ class Progress:
         if record.revision < revision:
             return Outcome.PENDING
         is_own = rollout is not None and rollout.to_revision >= revision
-        if service.is_converged or (is_own and self._is_by_hand(rollout)):
+        if service.is_converged or (is_own and self._is_by_hand(service)):
             return Outcome.CONVERGED
         if self._crashes.is_hopeless(name) and _update_of(service) is None:
             return Outcome.CRASH_LOOP  # an update has its own failure action
         return Outcome.FAILED if has_ended(service) else Outcome.PENDING
 
-    def _is_by_hand(self, rollout: Rollout | None) -> bool:
+    def _is_by_hand(self, service: Service) -> bool:
         """Return whether a blue-green update has come as far as it goes by itself, for now.
 
         With all traffic on the new revision the old one only stays for a while.
         """
-        canary = rollout.canary if rollout is not None else None
+        canary = service.rollout.canary if service.rollout is not None else None
+        policy = service.record.spec.dray.canary
         if canary is None:
+            return False
+        if policy is not None and 100 in policy.steps:  # a step of a canary, which may still fail
             return False
         return (canary.is_held and not self._is_promotion) or canary.percent == 100
 

@@ -140,6 +140,24 @@ def test_who_waits_for_a_failed_job_is_waited_for_no_longer() -> None:
     assert _outcome(a_failed_job(), started, proxy, db, wanted=wanted) is Outcome.PENDING
 
 
+@pytest.mark.parametrize("is_required", [True, False])
+def test_a_failed_update_ends_the_wait_for_its_dependents(is_required: bool) -> None:
+    """Their updates never begin, unless the dependency is optional."""
+    web = a_service_view()
+    spec = replace(web.record.spec, depends_on=(Dependency("db", required=is_required),))
+    web = replace(web, record=replace(web.record, spec=spec))
+    db = a_service_view("db", revision=1, rollout=RolloutState.PAUSED)
+    expected = Outcome.PAUSED if is_required else Outcome.PENDING
+    assert _outcome(web, db, wanted={"web": 1, "db": 1}) is expected
+
+
+def test_a_canary_step_with_all_traffic_is_not_the_end() -> None:
+    """It may still be rolled back."""
+    service = by_degrees(CanaryStatus(2, 2, 100))
+    spec = a_service(dray=ServiceExtensions(canary=Canary((50, 100), 60.0)))
+    assert _outcome(replace(service, record=replace(service.record, spec=spec))) is Outcome.PENDING
+
+
 def test_news_are_told_once() -> None:
     """A service that stands as before gives no line."""
     progress = Progress({"web": 1})
