@@ -334,7 +334,7 @@ class State:
         observation = self._observation(held.node_id)
         if observation is None or observation.condition not in _LIVE_STREAM:
             return SlotState.UNKNOWN, self._condition_text(held.node_id, observation)
-        if observation.faults or observation.unread:
+        if (observation.faults or observation.unread) and not _is_known_down(report):
             node = self.snapshot.nodes.get(held.node_id)
             if why := why_outdated(node.name if node else held.node_id, observation):
                 return SlotState.STOPPING if held.task.stop else SlotState.UNKNOWN, why
@@ -659,6 +659,13 @@ def _state_of(report: AttemptReport) -> SlotState:
             return SlotState.FAILED  # it ended, and waits out its back-off
         case _:
             return SlotState.STARTING
+
+
+def _is_known_down(report: AttemptReport | None) -> bool:
+    """Return whether a task has ended or is unhealthy, which its node knows without the engine."""
+    if report is None or report.is_asleep:
+        return False
+    return report.state in TERMINAL_ATTEMPT_STATES or report.health is Health.UNHEALTHY
 
 
 def _is_well(task: Task) -> bool:

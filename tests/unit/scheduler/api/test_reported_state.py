@@ -220,13 +220,15 @@ def test_a_crash_loop_is_an_event() -> None:
 
 
 def test_a_task_is_unknown_while_its_engine_does_not_respond() -> None:
-    """Its last report says running and healthy."""
+    """Its last report says running and healthy; only bad news is still certain."""
     worker = Worker()
     worker.node = replace(worker.node, faults=(Fault(FaultKind.DOCKER_AWAY, 0.0, "hangs"),))
     assert worker.explain() == ["shop/web: 1 unknown of 1", "Docker on node n1 does not respond"]
     assert not worker.service().is_converged
     (plain,) = TasksView(worker.state().tasks_of(a_key()), worker.now_s).plain()
     assert (plain["state"], plain["health"]) == ("unknown", "")
+    worker.task = replace(worker.task, health=Health.UNHEALTHY, reason="its process has exited")
+    assert worker.explain() == ["shop/web: 1 unhealthy of 1", "its process has exited"]
 
 
 def test_a_task_on_an_isolated_node_is_marked() -> None:
