@@ -1,0 +1,210 @@
+"""Sets up three managers and two workers as users do, with a registry, and runs `dray` on them."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import json
+import re
+import shutil
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final
+
+from benchmarks.soak import images
+from tests.lab import Lab
+from tests.lab.errors import LabError
+from tests.lab.host import Host
+from tests.lab.process import Process, spawn
+from tests.lab.registry import Registry, bcrypt_hash
+
+MANAGERS: Final = 3
+WORKERS: Final = 2
+COMMAND_TIMEOUT_S: Final = 330.0  # above the longest --timeout that a command is given
+TOKEN: Final = re.compile(r"DRAY-1-[A-Z2-7]+")
+_DRAY: Final = (sys.executable, "-P", "-m", "dray.cli")
+_REGISTRY_USER: Final = "shop"
+# Without cached bytecode each command would compile dray, for about a second.
+_BYTECODE: Final = {"PYTHONDONTWRITEBYTECODE": ""}
+
+
+class Interrupted(Exception):
+    """The run was interrupted, so an operation ends early."""
+
+
+class Cluster:
+    """A running cluster, and the workstation of its admin on the lab's switch."""
+
+    def __init__(self, lab: Lab, clock_shift: Path) -> None:
+        self.lab = lab
+        self.hosts = lab.hosts
+        self.managers = self.hosts[:MANAGERS]
+        self.home = lab.directory / "home"
+        self.project = self.home / "shop"
+        self.interrupted = threading.Event()
+        self._password_number = 0
+        self.registry = Registry(
+            lab.directory / "registry", lab=lab, credentials=(_REGISTRY_USER, self._password)
+        )
+        self._clock_shift = clock_shift
+        self._supervisors: list[Process] = []
+        self._environment = {
+            "HOME": str(self.home),
+            "XDG_CONFIG_HOME": str(self.home / ".config"),
+            "DOCKER_CONFIG": str(self.home / ".docker"),
+            **_BYTECODE,
+        }
+
+    def dray(
+        self, *arguments: str, on: Host | None = None, environment: Mapping[str, str] | None = None
+    ) -> subprocess.CompletedProcess[str]:
+        """Run a command in the project's directory, or as root of a host."""
+        place = self.lab.switch_place() if on is None else on.place()
+        base = self._environment if on is None else {"HOME": "/run", **_BYTECODE}
+        process = spawn(
+            [*_DRAY, *arguments],
+            place,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            environment={**base, **(environment or {})},
+            cwd=self.project if on is None else "/",
+        )
+        deadline = time.monotonic() + COMMAND_TIMEOUT_S
+        while True:
+            if self.interrupted.is_set() or time.monotonic() > deadline:
+                process.kill()
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                out, err = (data.decode(errors="replace") for data in process.communicate(None, 1))
+                break
+        self.sleep(0)
+        return subprocess.CompletedProcess(arguments, process.wait(), out, err)
+
+    def sleep(self, duration_s: float) -> None:
+        """Wait, unless the run is interrupted.
+
+        Raises:
+            Interrupted: It is.
+        """
+        if self.interrupted.wait(duration_s):
+            raise Interrupted
+
+    def require(
+        self, *arguments: str, on: Host | None = None, environment: Mapping[str, str] | None = None
+    ) -> str:
+        """Run a command of the setup, and return its output.
+
+        Raises:
+            LabError: It failed.
+        """
+        result = self.dray(*arguments, on=on, environment=environment)
+        if result.returncode:
+            output = (result.stdout + result.stderr)[-3000:]
+            raise LabError(f"dray {arguments[0]} exited with {result.returncode}: {output}")
+        return result.stdout
+
+    def start_daemons(self, host: Host) -> None:
+        """Start `dray run` on a host, as its init system would."""
+        environment = {
+            "LD_PRELOAD": str(self._clock_shift),
+            "CLOCK_SHIFT_FILE": str(host.directory / "clock-shift"),
+            **_BYTECODE,
+        }
+        with (host.directory / "dray-run.log").open("ab") as log:
+            self._supervisors.append(
+                host.popen(
+                    [*_DRAY, "run"], stdout=log, stderr=log, cwd="/", environment=environment
+                )
+            )
+
+    def shift_clock(self, host: Host, offset_s: int) -> None:
+        """Set how far the wall clock of dray's daemons on a host is off."""
+        (host.directory / "clock-shift").write_text(str(offset_s))
+
+    @property
+    def _password(self) -> str:
+        return f"password-{self._password_number}"
+
+    def expire_registry_login(self) -> None:
+        """Make the registry refuse every login so far. It reloads its password file by itself."""
+        self._password_number += 1
+        entry = f"{_REGISTRY_USER}:{bcrypt_hash(self._password)}\n"
+        _replace(self.registry.directory / "htpasswd", entry)
+
+    def log_in_to_registry(self) -> None:
+        """Store the current password on the workstation, as `docker login` does."""
+        auth = base64.b64encode(f"{_REGISTRY_USER}:{self._password}".encode()).decode()
+        config = {"auths": {self.registry.address: {"auth": auth}}}
+        _replace(self.home / ".docker/config.json", json.dumps(config))
+
+    def copy_logs(self, directory: Path, hosts: Sequence[Host] = ()) -> None:
+        """Append the logs of the daemons and engines of some or all hosts to a directory."""
+        for host in hosts or self.hosts:
+            directory.joinpath(host.name).mkdir(parents=True, exist_ok=True)
+            for log in host.outside_path("/var/lib/dray/log").glob("*"):
+                with (directory / host.name / log.name).open("ab") as copy:
+                    copy.write(log.read_bytes())
+            for log in host.directory.glob("*.log"):
+                shutil.copy(log, directory / host.name)
+
+    def form(self, infrastructure: Path, application: Path) -> None:
+        """Load the images, push the application, and run `dray init` and `dray join`."""
+        shutil.copytree(images.SHOP, self.project)
+        self.log_in_to_registry()
+        for host in self.hosts:
+            self.start_daemons(host)
+        first, *others = self.hosts
+        with ThreadPoolExecutor(len(self.hosts) + 1) as pool:
+            loading = [pool.submit(host.load_images, infrastructure) for host in others]
+            loading.append(pool.submit(self._push, infrastructure, application))
+            config = {"XDG_CONFIG_HOME": self._environment["XDG_CONFIG_HOME"]}
+            output = self.require(
+                "init", "--advertise", first.address, on=first, environment=config
+            )
+            worker_token, manager_token = TOKEN.findall(output)
+            for host in others:
+                role = ["--manager"] if host in self.managers else []
+                token = {"DRAY_TOKEN": manager_token if role else worker_token}
+                flags = ("--advertise", host.address, *role)
+                self.require("join", first.address, *flags, on=host, environment=token)
+            for future in loading:
+                future.result()
+
+    def _push(self, infrastructure: Path, application: Path) -> None:
+        """Leave the application in the registry alone, so that nodes need the login."""
+        host = self.hosts[0]
+        host.load_images(infrastructure)
+        host.load_images(application)
+        host.docker.images.remove(self.registry.push(host.docker, images.APP, "shop/app:1"))
+        host.docker.images.remove(images.APP)
+
+    def reap(self) -> None:
+        """Collect the `dray run` processes, after the lab has killed them."""
+        for supervisor in self._supervisors:
+            supervisor.wait()
+
+
+def _replace(path: Path, text: str) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.with_suffix(".new").write_text(text)
+    path.with_suffix(".new").replace(path)
+
+
+@contextlib.contextmanager
+def create_cluster(logs: Path) -> Iterator[Cluster]:
+    """Run a cluster until the end of the block, then copy its logs to a directory."""
+    images.install_tools()
+    archives, clock_shift = images.build_archives(), images.build_clock_shift()
+    with contextlib.ExitStack() as stack:
+        lab = stack.enter_context(Lab.up(MANAGERS + WORKERS, images=()))
+        cluster = Cluster(lab, clock_shift)
+        stack.callback(cluster.reap)
+        stack.callback(lab.cgroups.kill)
+        stack.callback(cluster.copy_logs, logs)
+        stack.enter_context(cluster.registry)
+        cluster.form(*archives)
+        yield cluster

@@ -1,0 +1,246 @@
+"""The records of a run, stored as JSON lines. Times are Unix seconds of the machine's clock."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import json
+import os
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final, get_args
+
+BAD_RELEASE: Final = "bad"  # prefix of releases that are broken on purpose
+
+
+class Kind(enum.StrEnum):
+    """What the operator can do."""
+
+    DEPLOY = "deploy"
+    DEPLOY_DATABASE = "deploy_database"
+    DEPLOY_BAD = "deploy_bad"
+    CHANGE_SECRET = "change_secret"
+    CHANGE_CONFIG = "change_config"
+    REVERT = "revert"
+    SCALE = "scale"
+    MOVE_VOLUME = "move_volume"
+    DRAIN = "drain"
+    RESTART_DAEMON = "restart_daemon"
+    REPLACE_MANAGER = "replace_manager"
+    BLIP = "blip"
+    POWER_CUT = "power_cut"
+    HANG_ENGINE = "hang_engine"
+    EXPIRE_LOGIN = "expire_login"
+    JUMP_CLOCK = "jump_clock"
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """The frame of a run: operations begin at `start`, all faults are undone at `healed`."""
+
+    start: float
+    healed: float
+    end: float
+    hosts: Sequence[str]
+    managers: Sequence[str]
+    clients: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Operation:
+    """A user operation or a fault.
+
+    Attributes:
+        host: The host that it was done to, if any.
+        stops: Services that the user asked to stop or to replace stop-first; with a `host`, only
+            on that host. "*" is all.
+        scales_to: The number of `web` replicas that the user asked for; 0 if unchanged.
+        victims: Containers that the operator killed.
+        succeeded: False if a command failed, so that the request may be carried out later.
+    """
+
+    kind: str
+    start: float
+    end: float
+    host: str = ""
+    detail: str = ""
+    stops: Sequence[str] = ()
+    scales_to: int = 0
+    victims: Sequence[str] = ()
+    succeeded: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """A `dray` command of an operation, and what exit code 0 would claim.
+
+    Attributes:
+        service: The service that it changes, if any.
+        replicas: How many containers of that service must serve afterwards.
+        release: The release that all of them must run; "" for any good one.
+        replaces: All of them must be new.
+        may_fail: A failure is a correct result even without a fault.
+    """
+
+    kind: str
+    arguments: Sequence[str]
+    start: float
+    end: float
+    exit_code: int
+    output: str = ""
+    service: str = ""
+    replicas: int = 0
+    release: str = ""
+    replaces: bool = False
+    may_fail: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """The output of `ps`, `explain` or `status`: parsed JSON, or text."""
+
+    command: str
+    start: float
+    end: float
+    exit_code: int
+    output: Any
+    service: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Started:
+    """An engine started a container."""
+
+    at: float
+    container: str
+    host: str
+    service: str
+    slot: int
+    task: str
+    release: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Health:
+    """A container's health check changed its result."""
+
+    at: float
+    container: str
+    is_healthy: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Signalled:
+    """An engine was asked to stop or kill a container."""
+
+    at: float
+    container: str
+
+
+@dataclass(frozen=True, slots=True)
+class Exited:
+    """A container is gone. `last_seen` is when the kernel last listed a process in it, or 0."""
+
+    at: float
+    container: str
+    last_seen: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class Write:
+    """A store acknowledged a write."""
+
+    at: float
+    store: str
+    key: int
+
+
+@dataclass(frozen=True, slots=True)
+class Read:
+    """All keys of a store, as inclusive ranges."""
+
+    start: float
+    end: float
+    store: str
+    ranges: Sequence[Sequence[int]]
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """A client got a good response. Recorded every few seconds."""
+
+    at: float
+    client: str
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """A client's request failed.
+
+    Attributes:
+        start: The last good response on its connection, or else when the request began.
+        service: Where the client connects to.
+        entry: The host through which it connects.
+        was_established: A long connection broke, as opposed to a failed new one or an error page.
+        task: The other end of that connection, if the responses name it.
+        needs: Services with data that the request cannot do without.
+    """
+
+    start: float
+    end: float
+    client: str
+    service: str
+    entry: str
+    error: str
+    was_established: bool = False
+    task: str = ""
+    needs: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Load:
+    """Runnable threads per core on the machine, averaged over about a second."""
+
+    at: float
+    per_core: float
+
+
+Record = (
+    Run | Operation | Command | Report | Started | Health | Signalled | Exited | Write | Read
+    | Progress | Failure | Load
+)  # fmt: skip
+_TYPES: Final = {kind.__name__: kind for kind in get_args(Record)}
+
+
+class Recorder:
+    """Appends records to a file that several threads and processes share."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+
+    def add(self, record: Record) -> None:
+        """Append a record with a single write, so that lines never interleave."""
+        line = json.dumps({"type": type(record).__name__, **dataclasses.asdict(record)})
+        descriptor = os.open(self.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
+        try:
+            os.write(descriptor, f"{line}\n".encode())
+        finally:
+            os.close(descriptor)
+
+
+def load(path: Path) -> list[Record]:
+    """Read a history, without a last line that is still being written."""
+    rows = [json.loads(line) for line in path.read_text().split("\n")[:-1]]
+    return [_TYPES[row.pop("type")](**row) for row in rows]
+
+
+def to_ranges(keys: Iterable[int]) -> list[list[int]]:
+    """Compress keys into sorted, inclusive ranges."""
+    ranges: list[list[int]] = []
+    for key in sorted(set(keys)):
+        if ranges and ranges[-1][1] == key - 1:
+            ranges[-1][1] = key
+        else:
+            ranges.append([key, key])
+    return ranges

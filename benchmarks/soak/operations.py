@@ -1,0 +1,371 @@
+"""Carries out the steps of a plan, and records them with what their commands claim."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import itertools
+import os
+import random
+import signal
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from benchmarks.soak.clients import DB_PASSWORD
+from benchmarks.soak.cluster import TOKEN, Cluster, Interrupted
+from benchmarks.soak.history import BAD_RELEASE, Command, Kind, Operation, Recorder
+from benchmarks.soak.observer import Observer, list_processes
+from benchmarks.soak.plan import Step
+from benchmarks.soak.timeline import PROXY, REPLICAS, SINGLETON, STATEFUL
+from tests.lab.host import Host
+
+WAIT: Final = ("--timeout", "120s")
+ATTEMPTS_MAX: Final = 8  # of commands that a user would repeat until they succeed
+RETRY_INTERVAL_S: Final = 5.0
+RESTART_TIMEOUT_S: Final = 60.0
+_VOLUMES: Final = {"db": "pgdata", "redis": "redisdata"}
+_METRICS_PORTS: Final = {"scheduler": 7402, "node": 7403}
+# What cannot run beside a successor, and so stops when its node is drained.
+_STOPPED_BY_DRAIN: Final = (*STATEFUL, SINGLETON, PROXY)
+_CLOCK_JUMPS_S: Final = (-3600, -90, 90, 3600, 70 * 86_400)
+
+
+@dataclass(slots=True)
+class Action:
+    """An operation in progress: its source of choices, and the fields of its record."""
+
+    kind: Kind
+    rng: random.Random
+    fields: dict[str, Any] = field(default_factory=dict)
+
+
+class Operator:
+    """A user and the bad luck that follows them. Each kind of operation is a method."""
+
+    def __init__(self, cluster: Cluster, observer: Observer, recorder: Recorder) -> None:
+        self._cluster = cluster
+        self._observer = observer
+        self._recorder = recorder
+        self._numbers = itertools.count(2)
+        self._lock = threading.Lock()
+        self._busy: set[Host] = set()
+        self._has_history = False
+        self.is_deployed = False
+        """Whether the last command that changed the project succeeded."""
+        self._variables = {
+            "REGISTRY": cluster.registry.address,
+            "WEB_TAG": "1",
+            "WEB_REPLICAS": "2",
+            **{f"{name}_RELEASE": "1" for name in ("WEB", "WORKER", "MIGRATE", "BILLING", "DB")},
+            **{f"{name}_DEFECT": "" for name in ("WEB", "WORKER", "MIGRATE")},
+        }
+
+    def install(self) -> None:
+        """Deploy the shop for the first time."""
+        (self._cluster.project / "secrets").mkdir()
+        self._write_secret("db_password", DB_PASSWORD)
+        self._write_secret("api_key", "key-1")
+        self._write_variables()
+        self._cluster.require("up")
+        self.is_deployed = True
+
+    def perform(self, step: Step) -> Operation | None:
+        """Carry out a step and record it; None if no host was free for it."""
+        action = Action(step.kind, random.Random(step.seed), {"start": time.time()})
+        try:
+            getattr(self, f"_{step.kind}")(action)
+        except _NoHost:
+            return None
+        except Interrupted:
+            action.fields["succeeded"] = False
+        operation = Operation(step.kind, end=time.time(), **action.fields)
+        self._recorder.add(operation)
+        return operation
+
+    # --- commands ---
+
+    def _run(
+        self,
+        action: Action,
+        *arguments: str,
+        on: Host | None = None,
+        token: str = "",
+        **claims: Any,
+    ) -> Command:
+        start = time.time()
+        result = self._cluster.dray(
+            *arguments, on=on, environment={"DRAY_TOKEN": token} if token else {}
+        )
+        output = (result.stdout + result.stderr)[-4000:]
+        command = Command(
+            action.kind, arguments, start, time.time(), result.returncode, output, **claims
+        )
+        self._recorder.add(dataclasses.replace(command, output=TOKEN.sub("TOKEN", output)))
+        if command.exit_code:
+            action.fields["succeeded"] = False
+        return command
+
+    def _retry(self, action: Action, *arguments: str, **options: Any) -> Command:
+        for _ in range(ATTEMPTS_MAX):
+            command = self._run(action, *arguments, **options)
+            if not command.exit_code:
+                break
+            self._cluster.sleep(RETRY_INTERVAL_S)
+        return command
+
+    def _write_secret(self, name: str, value: str) -> None:
+        (self._cluster.project / "secrets" / name).write_text(value)
+
+    def _write_variables(self, **overrides: str) -> None:
+        lines = [f"{name}={value}\n" for name, value in {**self._variables, **overrides}.items()]
+        (self._cluster.project / ".env").write_text("".join(lines))
+
+    def _up(self, action: Action, **claims: Any) -> None:
+        """Deploy the good files; by default that claims the current release of `web`."""
+        replicas = action.fields["scales_to"] = int(self._variables["WEB_REPLICAS"])
+        web = {"service": "web", "replicas": replicas, "release": self._variables["WEB_RELEASE"]}
+        self._write_variables()
+        self.is_deployed = not self._run(action, "up", *WAIT, **{**web, **claims}).exit_code
+
+    def _up_bad(self, action: Action, defect: str) -> None:
+        """Deploy a release of `web` that cannot run."""
+        release = f"{BAD_RELEASE}-{next(self._numbers)}"
+        overrides = {
+            "missing_image": {"WEB_TAG": release},
+            "migration": {"MIGRATE_DEFECT": "crash"},
+        }.get(defect, {"WEB_DEFECT": defect})
+        action.fields["scales_to"] = int(self._variables["WEB_REPLICAS"])
+        self._write_variables(WEB_RELEASE=release, **overrides)
+        self._run(action, "up", "--timeout", "60s", service="web", release=release, may_fail=True)
+
+    # --- the project ---
+
+    def _release(self, action: Action, *services: str) -> None:
+        release = action.fields["detail"] = str(next(self._numbers))
+        self._variables.update({f"{service.upper()}_RELEASE": release for service in services})
+
+    def _deploy(self, action: Action) -> None:
+        self._release(action, "web", "worker", "migrate", SINGLETON)
+        action.fields["stops"] = [SINGLETON]
+        self._up(action)
+        self._has_history |= self.is_deployed
+
+    def _deploy_database(self, action: Action) -> None:
+        self._release(action, "db", "migrate")
+        action.fields["stops"] = ["db"]
+        self._up(action, service="db", replicas=1, release=self._variables["DB_RELEASE"])
+
+    def _deploy_bad(self, action: Action) -> None:
+        defects = ("crash", "unhealthy", "missing_image", "migration", "crash_loop")
+        defect = action.fields["detail"] = action.rng.choice(defects)
+        if defect == "crash_loop":  # it runs long enough for `up` to succeed
+            release = f"{BAD_RELEASE}-{next(self._numbers)}"
+            action.fields["scales_to"] = int(self._variables["WEB_REPLICAS"])
+            self._write_variables(WORKER_RELEASE=release, WORKER_DEFECT=defect)
+            self._run(action, "up", "--timeout", "60s", may_fail=True)
+            self._cluster.sleep(60)
+        else:
+            self._up_bad(action, defect)
+        self._up(action)
+
+    def _change_secret(self, action: Action) -> None:
+        self._write_secret("api_key", f"key-{next(self._numbers)}")
+        self._up(action, replaces=True)
+
+    def _change_config(self, action: Action) -> None:
+        with (self._cluster.project / "nginx.conf").open("a") as config:
+            config.write(f"# change {next(self._numbers)}\n")
+        self._up(action, service="nginx", replicas=REPLICAS["nginx"], release="", replaces=True)
+
+    def _revert(self, action: Action) -> None:
+        if not self._has_history:
+            self._deploy(action)
+        if action.rng.random() < 0.5:
+            action.fields["detail"] = "after a bad release"
+            self._up_bad(action, "crash")
+        replicas = action.fields["scales_to"] = REPLICAS["web"]  # the fewest that it ever had
+        claims = {"service": "web", "replicas": replicas, "may_fail": not self._has_history}
+        self.is_deployed = not self._run(action, "revert", "web", *WAIT, **claims).exit_code
+
+    def _scale(self, action: Action) -> None:
+        replicas = 3 if self._variables["WEB_REPLICAS"] == "2" else 2
+        self._variables["WEB_REPLICAS"] = str(replicas)
+        action.fields.update(scales_to=replicas, detail=f"web={replicas}")
+        claims = {"service": "web", "replicas": replicas, "may_fail": not self.is_deployed}
+        command = self._run(action, "scale", f"web={replicas}", *WAIT, **claims)
+        self.is_deployed &= not command.exit_code
+
+    def _move_volume(self, action: Action) -> None:
+        service = action.rng.choice(STATEFUL)
+        volume = _VOLUMES[service]
+        candidates = [host for host in self._cluster.hosts if not _has_volume(host, volume)]
+        with self._reserve(action.rng.sample(candidates, len(candidates))) as target:
+            action.fields.update(stops=[service], detail=f"{volume} to {target.name}")
+            if not self._run(action, "stop", service, *WAIT, service=service).exit_code:
+                self._run(action, "volume", "move", f"shop/{volume}", target.name)
+            self._retry(action, "start", service, *WAIT, service=service, replicas=1)
+
+    # --- nodes ---
+
+    def _rank_hosts(self, action: Action) -> list[Host]:
+        """Return all hosts in a random order, those of a random service first."""
+        service = action.rng.choice(["", "web", *REPLICAS])
+        names = {start.host for start in self._observer.running_containers(service)}
+        hosts = action.rng.sample(self._cluster.hosts, len(self._cluster.hosts))
+        return sorted(hosts, key=lambda host: host.name not in names)
+
+    @contextlib.contextmanager
+    def _reserve(self, candidates: Sequence[Host]) -> Iterator[Host]:
+        """Hold the first free host, so that no power cut hits a command that runs on it."""
+        with self._lock:
+            host = next((host for host in candidates if host not in self._busy), None)
+            if host is None:
+                raise _NoHost
+            self._busy.add(host)
+        try:
+            yield host
+        finally:
+            self._busy.remove(host)
+
+    @contextlib.contextmanager
+    def _target(self, action: Action) -> Iterator[Host]:
+        with self._reserve(self._rank_hosts(action)) as host:
+            action.fields["host"] = host.name
+            yield host
+
+    def _drain(self, action: Action) -> None:
+        host = self._rank_hosts(action)[0]
+        action.fields.update(host=host.name, stops=_STOPPED_BY_DRAIN)
+        self._run(action, "node", "drain", host.name)
+        self._cluster.sleep(action.rng.uniform(2, 25))
+        self._retry(action, "node", "activate", host.name)
+
+    def _restart_daemon(self, action: Action) -> None:
+        """Stop daemons as an upgrade does; `dray run` starts them again."""
+        with self._target(action) as host:
+            daemons = ["node", "scheduler"] if host in self._cluster.managers else ["node"]
+            daemons = daemons[: action.rng.choice([1, 2])]
+            action.fields["detail"] = " and ".join(daemons)
+            old = {pid for daemon in daemons for pid in _find_daemon(host, daemon)}
+            for pid in old:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGTERM)
+            _await_daemons(self._cluster, host, daemons, old)
+
+    def _replace_manager(self, action: Action) -> None:
+        """Remove a manager, by `dray leave` or after it was lost, and let it join as a new one."""
+        managers = self._cluster.managers
+        candidates = [
+            host
+            for host in action.rng.sample(managers, len(managers))
+            if not any(_has_volume(host, volume) for volume in _VOLUMES.values())
+        ]
+        with self._reserve(candidates) as host:
+            action.fields.update(host=host.name, stops=_STOPPED_BY_DRAIN, detail="leave")
+            flags = ["--yes", *WAIT]
+            if action.rng.random() < 0.5:
+                action.fields.update(stops=["*"], detail="lost")
+                start = time.time()
+                with self._powered_off(host):
+                    self._retry(action, "node", "rm", "--force", host.name)
+                self._recorder.add(Operation(Kind.POWER_CUT, start, time.time(), host.name))
+                self._cluster.sleep(action.rng.uniform(5, 15))  # the removed manager runs again
+                flags.append("--force")
+            self._cluster.copy_logs(self._recorder.path.parent, [host])  # `leave` deletes them
+            if self._retry(action, "leave", *flags, on=host).exit_code:
+                return
+            peer = action.rng.choice([manager for manager in managers if manager is not host])
+            for token in TOKEN.findall(self._retry(action, "token", "--manager").output)[:1]:
+                flags = ["--manager", "--advertise", host.address]
+                self._retry(action, "join", peer.address, *flags, on=host, token=token)
+
+    # --- faults ---
+
+    def _blip(self, action: Action) -> None:
+        duration_s = round(20 ** action.rng.random(), 1)  # 1 to 20 s, short ones more often
+        action.fields["detail"] = f"{duration_s} s"
+        with self._target(action) as host:
+            host.cut()
+            self._cluster.sleep(duration_s)
+            host.heal()
+
+    @contextlib.contextmanager
+    def _powered_off(self, host: Host) -> Iterator[None]:
+        host.power_off()
+        yield
+        host.boot()
+        self._cluster.start_daemons(host)
+
+    def _power_cut(self, action: Action) -> None:
+        with self._target(action) as host, self._powered_off(host):
+            self._cluster.sleep(action.rng.uniform(2, 30))
+
+    def _hang_engine(self, action: Action) -> None:
+        """Freeze dockerd; half of the time a replica of `web` crashes meanwhile."""
+        duration_s, crashes = action.rng.uniform(10, 40), action.rng.random() < 0.5
+        with self._target(action) as host:
+            engine = host.engine_pid()
+            assert engine is not None
+            os.kill(engine, signal.SIGSTOP)
+            processes = list_processes(host)
+            replicas = [start.container for start in self._observer.running_containers("web")]
+            victims = [name for name in replicas if name in processes][:1] if crashes else []
+            action.fields.update(victims=victims, detail="web crashes" if victims else "")
+            for victim in victims:
+                for pid in processes[victim]:
+                    with contextlib.suppress(ProcessLookupError):
+                        os.kill(pid, signal.SIGKILL)
+            self._cluster.sleep(duration_s)
+            os.kill(engine, signal.SIGCONT)
+
+    def _expire_login(self, action: Action) -> None:
+        """Expire the login. The cluster keeps the old one until the next `dray up`."""
+        with self._lock:
+            self._cluster.expire_registry_login()
+        self._cluster.sleep(action.rng.uniform(5, 20))
+        with self._lock:
+            self._cluster.log_in_to_registry()
+
+    def _jump_clock(self, action: Action) -> None:
+        offset_s = action.rng.choice(_CLOCK_JUMPS_S)
+        action.fields["detail"] = f"{offset_s:+} s"
+        with self._target(action) as host:
+            self._cluster.shift_clock(host, offset_s)
+            self._cluster.sleep(action.rng.uniform(5, 40))
+            self._cluster.shift_clock(host, 0)
+
+
+class _NoHost(Exception):
+    """Every host that an operation could use is busy."""
+
+
+def _has_volume(host: Host, volume: str) -> bool:
+    return host.outside_path(f"/var/lib/docker/volumes/shop_{volume}").exists()
+
+
+def _find_daemon(host: Host, daemon: str) -> set[int]:
+    """Return the process of `dray node run` or `dray scheduler run` on a host, if it runs."""
+    pids = set()
+    for pid in host.lab.cgroups.processes(host.name, "user"):
+        with contextlib.suppress(OSError):
+            if f"\0{daemon}\0run\0" in Path(f"/proc/{pid}/cmdline").read_text():
+                pids.add(pid)
+    return pids
+
+
+def _await_daemons(cluster: Cluster, host: Host, daemons: Sequence[str], old: set[int]) -> None:
+    """Wait until new daemons listen. If they never do, the checker sees the effects."""
+    deadline = time.monotonic() + RESTART_TIMEOUT_S
+    while time.monotonic() < deadline:
+        cluster.sleep(0.3)
+        sockets = Path(f"/proc/{host.init_pid}/net/tcp").read_text()
+        if all(
+            _find_daemon(host, daemon) - old
+            and f":{_METRICS_PORTS[daemon]:04X} 00000000:0000 0A" in sockets
+            for daemon in daemons
+        ):
+            return

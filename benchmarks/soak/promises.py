@@ -1,0 +1,156 @@
+"""Checks the promises to applications: data, singletons, connections and healthy containers."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Iterator
+from typing import Final
+
+from benchmarks.soak.history import Failure, Kind, Operation, Read, Run, Write, to_ranges
+from benchmarks.soak.plan import PROJECT_KINDS
+from benchmarks.soak.timeline import (
+    OUTAGES,
+    PROXY,
+    RECOVERY_S,
+    REPORT_DELAY_S,
+    SINGLETON,
+    Container,
+    Timeline,
+    Violation,
+)
+
+EVENT_DELAY_S: Final = 2.0  # an engine logs a signal after it has sent it
+# A grant survives 8 s without its daemon, less the second between renewals and one to reconnect.
+GRANT_SURVIVES_S: Final = 6.0
+
+
+def check_writes(timeline: Timeline, _: Run) -> Iterator[Violation]:
+    """Every read has all writes that were acknowledged before it began."""
+    reported: set[tuple[str, int]] = set()
+    for read in timeline.all(Read):
+        present = {key for first, last in read.ranges for key in range(first, last + 1)}
+        lost = {
+            (write.store, write.key)
+            for write in timeline.all(Write)
+            if write.store == read.store and write.at < read.start and write.key not in present
+        } - reported
+        reported |= lost
+        if lost:
+            keys = to_ranges(key for _, key in lost)[:5]
+            message = f"{read.store} lost {len(lost)} acknowledged writes: keys {keys}"
+            yield Violation("lost-write", read.end, message)
+
+
+def check_singleton(timeline: Timeline, _: Run) -> Iterator[Violation]:
+    """No container of the singleton starts while the kernel still lists an earlier one."""
+    containers = sorted(timeline.containers_of(SINGLETON), key=lambda each: each.start.at)
+    for earlier, later in itertools.combinations(containers, 2):
+        if earlier.exited == math.inf or earlier.last_seen > later.start.at:
+            yield Violation("singleton-twice", later.start.at, f"{later} ran beside {earlier}")
+
+
+def check_connections(timeline: Timeline, _: Run) -> Iterator[Violation]:
+    """Connections break, and requests fail, only where a fault or a stop explains it."""
+    for failure in timeline.all(Failure):
+        subject = f"{failure.client} through {failure.entry}"
+        if not failure.was_established:
+            if not _is_outage_explained(timeline, failure):
+                yield Violation("failed-request", failure.end, f"{subject}: {failure.error}")
+        elif not _is_break_explained(timeline, failure):
+            yield Violation("broken-connection", failure.end, f"{subject}: {failure.error}")
+
+
+def _is_break_explained(timeline: Timeline, failure: Failure) -> bool:
+    """Return whether the server stopped, or a host at either end left the network."""
+    servers = [
+        container
+        for container in timeline.containers_of(failure.service)
+        if container.is_alive_within(failure.start - EVENT_DELAY_S, failure.start)
+        and failure.task in ("", container.start.task)
+    ]
+    # Whether that stop was right is for `check_stops` to say.
+    if any(server.stopped <= failure.end + EVENT_DELAY_S for server in servers):
+        return True
+    hosts = {failure.entry, *(server.start.host for server in servers)}
+    since = failure.start - REPORT_DELAY_S
+    return bool(
+        timeline.operations(OUTAGES, since, failure.end, hosts)
+        or timeline.operations([Kind.REPLACE_MANAGER], since, failure.end, [failure.entry])
+    )
+
+
+def _is_outage_explained(timeline: Timeline, failure: Failure) -> bool:
+    """Return whether a new request had a reason to fail; it may be routed to any host."""
+    since, end = failure.start - RECOVERY_S, failure.end
+    closing = [Kind.REPLACE_MANAGER, *([Kind.DRAIN] if failure.service == PROXY else [])]
+    return bool(
+        timeline.operations(OUTAGES, since, end)
+        or timeline.operations(closing, since, end, [failure.entry])
+        or any(hang.victims for hang in timeline.operations([Kind.HANG_ENGINE], since, end))
+        or not all(
+            timeline.always_served(service, failure.start - REPORT_DELAY_S, end + EVENT_DELAY_S)
+            for service in failure.needs
+        )
+    )
+
+
+def check_stops(timeline: Timeline, run: Run) -> Iterator[Violation]:
+    """A healthy container stops only when a successor serves, or because the user asked."""
+    victims = {victim for operation in timeline.all(Operation) for victim in operation.victims}
+    for container in timeline.containers.values():
+        start, at = container.start, container.stopped
+        if not run.start <= at <= run.end or not container.serves(at):
+            continue
+        if container.is_bad or start.container in victims or start.service.startswith(_JOBS):
+            continue
+        if timeline.operations([Kind.POWER_CUT], at, at, [start.host]) and at == container.exited:
+            continue
+        others = [other for other in timeline.serving(start.service, at) if other is not container]
+        if start.service != PROXY and any(other.start.slot == start.slot for other in others):
+            continue
+        if _was_requested(timeline, container, len(others)):
+            continue
+        if start.service == SINGLETON and _could_lose_grant(timeline, run, container):
+            continue
+        verb = "was stopped" if at == container.signalled else "exited"
+        yield Violation("needless-stop", at, f"healthy {container} {verb} without a successor")
+
+
+_JOBS: Final = ("migrate", "backup")
+
+
+def _was_requested(timeline: Timeline, container: Container, others_serving: int) -> bool:
+    start = container.start
+    for operation in timeline.all(Operation):
+        if not operation.start <= container.stopped <= _requested_until(timeline, operation):
+            continue
+        if {"*", start.service} & set(operation.stops) and operation.host in ("", start.host):
+            return True
+        if start.service == "web" and 0 < operation.scales_to <= others_serving:
+            return True
+    return False
+
+
+def _requested_until(timeline: Timeline, operation: Operation) -> float:
+    """Return until when a request holds: one that failed stays stored until the next deployment."""
+    if operation.succeeded or operation.kind not in PROJECT_KINDS:
+        return operation.end + REPORT_DELAY_S
+    deployments = (Kind.DEPLOY, Kind.DEPLOY_DATABASE, Kind.CHANGE_SECRET, Kind.CHANGE_CONFIG)
+    later = timeline.operations(deployments, operation.end, math.inf)
+    return min((each.end for each in later if each.succeeded), default=math.inf)
+
+
+def _could_lose_grant(timeline: Timeline, run: Run, container: Container) -> bool:
+    """Return whether the singleton's node was cut off from the leader, or no quorum was left."""
+    host, at = container.start.host, container.stopped
+    since = at - RECOVERY_S
+    restarts = timeline.operations([Kind.RESTART_DAEMON], since, at, [host])
+    absences = (*OUTAGES, Kind.REPLACE_MANAGER, Kind.RESTART_DAEMON)
+    absent_managers = {each.host for each in timeline.operations(absences, since, at, run.managers)}
+    return bool(
+        timeline.operations(OUTAGES, since, at, [host])
+        or timeline.operations([Kind.JUMP_CLOCK], since, at, [host, *run.managers])
+        or any(restart.end - restart.start > GRANT_SURVIVES_S for restart in restarts)
+        or len(absent_managers) > len(run.managers) // 2
+    )

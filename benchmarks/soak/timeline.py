@@ -1,0 +1,140 @@
+"""Answers what was true at a time, from what the engines, the kernel and the operator recorded."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+from typing import Final, TypeVar
+
+from benchmarks.soak.history import (
+    BAD_RELEASE,
+    Exited,
+    Health,
+    Kind,
+    Operation,
+    Record,
+    Signalled,
+    Started,
+)
+
+T = TypeVar("T")
+
+PROXY: Final = "proxy"  # the ingress proxies, under one service name
+SINGLETON: Final = "billing"
+STATEFUL: Final = ("db", "redis")
+# The least number of replicas of each long-running service of the shop.
+REPLICAS: Final = {"nginx": 2, "web": 2, "worker": 1, SINGLETON: 1, "db": 1, "redis": 1}
+HEALTH_CHECKED: Final = ("nginx", "web", "db", "redis")
+# Faults that take a host off the network.
+OUTAGES: Final = (Kind.BLIP, Kind.POWER_CUT)
+REPORT_DELAY_S: Final = 10.0  # how far a report may lag behind reality
+RECOVERY_S: Final = 30.0  # how long after its end a fault still excuses its effects
+
+
+@dataclass(frozen=True, slots=True)
+class Violation:
+    """A broken promise."""
+
+    rule: str
+    at: float
+    message: str
+
+
+@dataclass(slots=True)
+class Container:
+    """The life of one container. Times of what never happened are infinite."""
+
+    start: Started
+    signalled: float = math.inf
+    exited: float = math.inf
+    last_seen: float = 0.0
+    health: list[Health] = field(default_factory=list)
+
+    def __str__(self) -> str:
+        start = self.start
+        return f"{start.service}.{start.slot} ({start.container} on {start.host})"
+
+    @property
+    def stopped(self) -> float:
+        """When it was told to stop, or exited without that."""
+        return min(self.signalled, self.exited)
+
+    @property
+    def is_bad(self) -> bool:
+        """Whether its release is broken on purpose."""
+        return self.start.release.startswith(BAD_RELEASE)
+
+    def is_alive_within(self, start: float, end: float) -> bool:
+        """Return whether it ran at any time of an interval."""
+        return self.start.at <= end and self.exited >= start
+
+    def serves(self, at: float) -> bool:
+        """Return whether it runs, was not told to stop before, and passes its health check."""
+        if not self.start.at <= at <= self.stopped:
+            return False
+        results = [change.is_healthy for change in self.health if change.at <= at]
+        return results[-1] if results else self.start.service not in HEALTH_CHECKED
+
+
+class Timeline:
+    """A history, indexed."""
+
+    def __init__(self, records: Iterable[Record]) -> None:
+        self._by_type = defaultdict(list)
+        for record in records:
+            self._by_type[type(record)].append(record)
+        self.containers = {start.container: Container(start) for start in self.all(Started)}
+        for change in sorted(self.all(Health), key=lambda change: change.at):
+            if container := self.containers.get(change.container):
+                container.health.append(change)
+        for signal in self.all(Signalled):
+            if container := self.containers.get(signal.container):
+                container.signalled = min(container.signalled, signal.at)
+        for gone in self.all(Exited):
+            if container := self.containers.get(gone.container):
+                container.exited = min(container.exited, gone.at)
+                container.last_seen = max(container.last_seen, gone.last_seen)
+
+    def all(self, kind: type[T]) -> list[T]:
+        """Return the records of one type."""
+        return self._by_type[kind]
+
+    def containers_of(self, service: str) -> list[Container]:
+        """Return every container that a service ever had."""
+        return [each for each in self.containers.values() if each.start.service == service]
+
+    def serving(self, service: str, at: float) -> list[Container]:
+        """Return the containers of a service that serve at a time."""
+        return [container for container in self.containers_of(service) if container.serves(at)]
+
+    def moments(self, service: str, start: float, end: float) -> list[float]:
+        """Return one time for every state that a service had during an interval."""
+        times = {start, end}
+        for container in self.containers_of(service):
+            changes = [container.start.at, container.stopped]
+            changes += [change.at for change in container.health]
+            times.update(at + 1e-4 for at in changes if start <= at < end)
+        return sorted(times)
+
+    def always_served(self, service: str, start: float, end: float) -> bool:
+        """Return whether a service had a serving container throughout an interval."""
+        return all(self.serving(service, at) for at in self.moments(service, start, end))
+
+    def operations(
+        self,
+        kinds: Collection[str],
+        start: float,
+        end: float,
+        hosts: Collection[str] | None = None,
+    ) -> list[Operation]:
+        """Return the operations of some kinds that overlap an interval, on any or some hosts."""
+        return [
+            operation
+            for operation in self.all(Operation)
+            if operation.kind in kinds
+            and operation.start <= end
+            and operation.end >= start
+            and (hosts is None or operation.host in hosts)
+        ]

@@ -1,0 +1,284 @@
+"""The soak test's checker passes a sound history, and finds each violation that is put into it."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+from pathlib import Path
+
+import pytest
+
+from benchmarks.soak import history
+from benchmarks.soak.checker import check, summarize
+from benchmarks.soak.history import (
+    Command,
+    Exited,
+    Failure,
+    Health,
+    Kind,
+    Load,
+    Operation,
+    Progress,
+    Read,
+    Record,
+    Report,
+    Run,
+    Signalled,
+    Started,
+    Write,
+)
+from benchmarks.soak.plan import plan_lanes
+
+HOSTS = [f"host{number}" for number in range(1, 6)]
+RUN = Run(100, 400, 420, HOSTS, HOSTS[:3], ["web-1"])
+PLACES = {
+    "web.1": "host1",
+    "web.2": "host2",
+    "nginx.1": "host1",
+    "nginx.2": "host2",
+    "worker.1": "host3",
+    "billing.1": "host4",
+    "db.1": "host5",
+    "redis.1": "host3",
+}
+
+
+def start(at, slot, host, *, release="1", healthy=True, task="") -> list[Record]:
+    """Return the start of the container `SLOT@AT`, which is healthy a second later."""
+    name, (service, number) = f"{slot}@{at}", slot.split(".")
+    started = Started(at, name, host, service, int(number), task or name, release)
+    has_check = service in ("web", "nginx", "db", "redis")
+    return [started, *([Health(at + 1, name, True)] if healthy and has_check else [])]
+
+
+def stop(at, container) -> list[Record]:
+    """Return a stop by the engine."""
+    return [Signalled(at, container), Exited(at + 1, container, at + 0.9)]
+
+
+def replace(at, slot, *, gap_s, release="1") -> list[Record]:
+    """Stop a slot's first container; its successor starts so much later, or earlier."""
+    return [*stop(at, f"{slot}@10"), *start(at + gap_s, slot, PLACES[slot], release=release)]
+
+
+def status(at, ready=5, healthy=3) -> Report:
+    """Return a report of `dray status`."""
+    etcd = [{"is_healthy": index < healthy} for index in range(3)]
+    return Report("status", at, at + 1, 0, {"nodes": {"ready": ready}, "etcd": etcd})
+
+
+def ps(at, state="running") -> Report:
+    """Return a report of `dray ps` about the first container of web.1."""
+    task = {"service": "web", "slot": 1, "node": "host1", "task_id": "web.1@10"}
+    return Report("ps", at, at + 1, 0, [{**task, "state": state, "health": "healthy"}])
+
+
+def explain(at, service, desired) -> Report:
+    """Return a report of `dray explain` that says that all is well."""
+    text = f"shop/{service}: {desired} running of {desired}\nit runs as it should\n"
+    return Report("explain", at, at + 1, 0, text, service)
+
+
+def up(exit_code, release="2", **claims) -> Command:
+    """Return a `dray up` from 190 to 230 s."""
+    return Command(Kind.DEPLOY, ["up"], 190, 230, exit_code, "", "web", 2, release, **claims)
+
+
+def sound_history() -> list[Record]:
+    """Return a run in which a daemon restarts and nothing goes wrong."""
+    return [
+        RUN,
+        *(record for slot, host in PLACES.items() for record in start(10, slot, host)),
+        *(Started(10, f"proxy-{host}", host, "proxy", 0, host) for host in HOSTS),
+        *(Write(100 + key, store, key) for store in ("db", "redis") for key in range(1, 21)),
+        *(Read(410, 411, store, [[1, 20]]) for store in ("db", "redis")),
+        Operation(Kind.RESTART_DAEMON, 105, 108, "host2"),
+        *(ps(101), explain(102, "web", 2), status(415), Progress(415, "web-1")),
+    ]
+
+
+BREAK = Failure(200, 201, "postgres-1", "db", "host1", "reset", was_established=True)
+ERROR_PAGE = Failure(200, 201, "https-page", "proxy", "host1", "HTTP 502")
+CRASH = [
+    Operation(Kind.HANG_ENGINE, 199, 240, "host1", victims=["web.1@10"]),
+    Exited(200, "web.1@10", 199.9),
+    *start(241, "web.1", "host1"),
+]
+CRASH_LOOP = [
+    *stop(200, "worker.1@10"),
+    *(
+        record
+        for at in (199, 212, 225, 238, 251)
+        for record in (
+            *start(at, "worker.1", "host3", release="bad-2", task="looping"),
+            Exited(at + 12, f"worker.1@{at}", at + 11.9),
+        )
+    ),
+    *start(262, "worker.1", "host3"),
+]
+ROLLOUT = [
+    *replace(205, "web.1", gap_s=-5, release="2"),
+    *replace(215, "web.2", gap_s=-5, release="2"),
+]
+BAD_START = start(200, "web.1", "host3", release="bad-2", healthy=False)
+BLIP = Operation(Kind.BLIP, 195, 215, "host4")
+
+# Name: the records that are added, and the rule that they break.
+VIOLATIONS = {
+    "a write is lost": ([Write(300, "db", 21)], "lost-write"),
+    "an older volume serves for a while": ([Read(300, 301, "redis", [[1, 5]])], "lost-write"),
+    "a singleton starts beside one that is cut off": (
+        [BLIP, *start(200, "billing.1", "host1"), Exited(203, "billing.1@10", 202.8)],
+        "singleton-twice",
+    ),
+    "a daemon restart resets a connection": (
+        [Operation(Kind.RESTART_DAEMON, 199, 203, "host5"), BREAK],
+        "broken-connection",
+    ),
+    "a blip of another host resets a connection": ([BLIP, BREAK], "broken-connection"),
+    "another replica's stop resets a connection": (
+        [
+            *replace(200, "web.2", gap_s=-5),
+            dataclasses.replace(BREAK, service="web", task="web.1@10"),
+        ],
+        "broken-connection",
+    ),
+    "a request fails in a rolling update": ([*ROLLOUT, ERROR_PAGE], "failed-request"),
+    "the successor starts after the stop": (replace(200, "web.1", gap_s=5), "needless-stop"),
+    "the successor is not healthy yet": (replace(200, "web.1", gap_s=-0.5), "needless-stop"),
+    "a blip excuses no stop": (
+        [Operation(Kind.BLIP, 197, 199, "host1"), *replace(200, "web.1", gap_s=5)],
+        "needless-stop",
+    ),
+    "a drain of another host excuses no stop": (
+        [Operation(Kind.DRAIN, 195, 210, "host1", stops=["db"]), *replace(200, "db.1", gap_s=5)],
+        "needless-stop",
+    ),
+    "a singleton stops in a quick daemon restart": (
+        [Operation(Kind.RESTART_DAEMON, 198, 201, "host4"), *replace(200, "billing.1", gap_s=9)],
+        "needless-stop",
+    ),
+    "ps shows a dead task as running": ([*CRASH, ps(215)], "wrong-ps"),
+    "ps shows a serving task as failed": ([ps(300, "failed")], "wrong-ps"),
+    "ps hides a failing health check": (
+        [Health(200, "web.1@10", False), ps(215), Health(220, "web.1@10", True)],
+        "wrong-ps",
+    ),
+    "ps fails without a fault": ([Report("ps", 300, 301, 1, "no scheduler")], "wrong-ps"),
+    "explain hides a dead replica": ([*CRASH, explain(215, "web", 2)], "wrong-explain"),
+    "explain hides a crash loop": ([*CRASH_LOOP, explain(261, "worker", 1)], "wrong-explain"),
+    "status counts a node that is away": ([BLIP, status(210)], "wrong-status"),
+    "status counts an etcd server that is away": (
+        [dataclasses.replace(BLIP, host="host1"), status(210, ready=4)],
+        "wrong-status",
+    ),
+    "status loses a node without a fault": ([status(300, ready=4)], "wrong-status"),
+    "up succeeds with the old release": ([up(0)], "wrong-exit-code"),
+    "up succeeds without replacing": ([up(0, "1", replaces=True)], "wrong-exit-code"),
+    "up succeeds with a bad release": ([up(0, "bad-2")], "wrong-exit-code"),
+    "up fails without a fault": ([*ROLLOUT, up(1)], "wrong-exit-code"),
+    "up says rolled back, and is not": (
+        [*BAD_START, up(3, "bad-2", may_fail=True), *stop(300, "web.1@200")],
+        "wrong-exit-code",
+    ),
+    "stop succeeds while the service runs": (
+        [Command(Kind.MOVE_VOLUME, ["stop", "db"], 200, 201, 0, service="db")],
+        "wrong-exit-code",
+    ),
+    "revert starts a release that never served": (
+        [
+            *BAD_START,
+            *stop(210, "web.1@200"),
+            Command(Kind.REVERT, ["revert", "web"], 195, 212, 0, service="web", replicas=2),
+        ],
+        "revert-to-failed",
+    ),
+    "a task never returns": (
+        [Operation(Kind.POWER_CUT, 200, 210, "host4"), Exited(201, "billing.1@10", 200)],
+        "no-recovery",
+    ),
+    "a slot runs twice": (start(200, "web.1", "host3"), "no-recovery"),
+}
+EXCUSED = {
+    "nothing happens": [],
+    "a rolling update": [*ROLLOUT, up(0)],
+    "a write during a read": [Read(119.5, 121, "db", [[1, 19]])],
+    "a singleton that stops first": [BLIP, *replace(200, "billing.1", gap_s=2)],
+    "a blip at one end of a connection": [dataclasses.replace(BLIP, host="host5"), BREAK],
+    "a request during a blip": [BLIP, ERROR_PAGE],
+    "a volume move": [
+        Operation(Kind.MOVE_VOLUME, 199, 220, stops=["db"]),
+        *replace(200, "db.1", gap_s=15),
+        BREAK,
+        dataclasses.replace(ERROR_PAGE, needs=["db"]),
+    ],
+    "scaling down": [
+        *start(150, "web.3", "host3"),
+        Operation(Kind.SCALE, 199, 205, scales_to=2),
+        *stop(200, "web.3@150"),
+    ],
+    "reports that lag by less than 10 s": [*CRASH, ps(208), explain(208, "web", 2)],
+    "a failure during a fault": [BLIP, up(4)],
+    "a bad release that is rolled back": [
+        *BAD_START,
+        *stop(220, "web.1@200"),
+        up(3, "bad-2", may_fail=True),
+    ],
+}
+
+
+@pytest.mark.parametrize("name", VIOLATIONS)
+def test_violation_is_found(name: str) -> None:
+    """Each broken promise is reported under its own rule, and under no other."""
+    records, rule = VIOLATIONS[name]
+    assert {violation.rule for violation in check([*sound_history(), *records])} == {rule}
+
+
+@pytest.mark.parametrize("name", EXCUSED)
+def test_correct_behaviour_passes(name: str) -> None:
+    """What a fault or a user's request explains is no violation."""
+    assert check([*sound_history(), *EXCUSED[name]]) == []
+
+
+@pytest.mark.parametrize(
+    ("missing", "rule"),
+    [
+        *((kind, "vacuous") for kind in (Run, Write, Operation, Report)),
+        *((kind, "no-recovery") for kind in (Read, Started, Progress)),
+    ],
+)
+def test_incomplete_history_fails(missing: type, rule: str) -> None:
+    """A run without writes, operations or observations does not pass."""
+    records = [record for record in sound_history() if not isinstance(record, missing)]
+    assert rule in {violation.rule for violation in check(records)}
+
+
+def test_overload_is_noted_but_excuses_nothing() -> None:
+    """Repeats are counted, and a violation on an overloaded machine still fails the run."""
+    again = dataclasses.replace(ERROR_PAGE, start=202, end=203)
+    verdict = summarize([*sound_history(), Load(199, 9.0), ERROR_PAGE, again])
+    (violation,) = verdict["violations"]
+    assert (verdict["passed"], violation["overloaded"], violation["count"]) == (False, True, 2)
+
+
+def test_saved_history_gives_the_same_verdict(tmp_path: Path) -> None:
+    """A history survives its file, also when the last line is cut off."""
+    records = [*sound_history(), *CRASH, ps(215), up(0), BREAK]
+    recorder = history.Recorder(tmp_path / "history.jsonl")
+    for record in records:
+        recorder.add(record)
+    with recorder.path.open("a") as file:
+        file.write('{"type": "Wri')
+    assert summarize(history.load(recorder.path)) == summarize(records)
+
+
+def test_plan_follows_the_seed_and_deals_every_kind() -> None:
+    """A seed gives the same steps again; all chosen kinds occur early, and no others."""
+
+    def first_steps(seed, kinds):
+        lanes = plan_lanes(seed, kinds).values()
+        return [step for lane in lanes for step in itertools.islice(lane, 8)]
+
+    assert first_steps(1, set(Kind)) == first_steps(1, set(Kind)) != first_steps(2, set(Kind))
+    assert {step.kind for step in first_steps(1, set(Kind))} == set(Kind)
+    assert {step.kind for step in first_steps(1, {Kind.BLIP})} == {Kind.BLIP}
