@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from dray.images import is_digest, is_sent, names_registry, short_digests
-from dray.model import GLOBAL_KINDS, ImagePin, PullPolicy, ServiceSpec
+from dray.model import ImagePin, PullPolicy, ServiceSpec
 from dray.views import ImageInfo
 
 __all__ = ["Evidence", "Need", "Outcome", "decide", "lookups_for", "need_of", "stored_pin"]
@@ -58,7 +58,7 @@ class Outcome:
 
 def stored_pin(service: ServiceSpec, stored: ServiceSpec | None) -> ImagePin | None:
     """Return the pin that the cluster has for a service's image, if it still applies."""
-    if stored is None or not _has_same_tag(service, stored) or not _may_pin(service):
+    if stored is None or not _has_same_tag(service, stored) or not service.takes_pin:
         return None
     return stored.image_pin
 
@@ -66,12 +66,6 @@ def stored_pin(service: ServiceSpec, stored: ServiceSpec | None) -> ImagePin | N
 def _has_same_tag(service: ServiceSpec, stored: ServiceSpec | None) -> bool:
     reference = service.task.container.image.reference
     return stored is not None and stored.task.container.image.reference == reference
-
-
-def _may_pin(service: ServiceSpec) -> bool:
-    image = service.task.container.image
-    is_local = image.pull_policy is PullPolicy.NEVER or is_sent(image.reference)
-    return not is_local and not _pulls_per_run(service)
 
 
 def need_of(service: ServiceSpec, stored: ServiceSpec | None, pull: str, now_unix_s: float) -> Need:
@@ -84,7 +78,7 @@ def need_of(service: ServiceSpec, stored: ServiceSpec | None, pull: str, now_uni
         now_unix_s: The time.
     """
     image = service.task.container.image
-    if not _may_pin(service):
+    if not service.takes_pin or is_sent(image.reference):
         return Need.NOTHING
     is_same, pin = _has_same_tag(service, stored), stored_pin(service, stored)
     if "@" in image.reference:
@@ -100,13 +94,6 @@ def need_of(service: ServiceSpec, stored: ServiceSpec | None, pull: str, now_uni
         image.pull_policy is PullPolicy.REFRESH and is_old
     )
     return Need.NEWEST if is_due and not pull else Need.NOTHING
-
-
-def _pulls_per_run(service: ServiceSpec) -> bool:
-    """Return whether a scheduled job of one task asks for the newest image in every run."""
-    is_single = service.mode.replicas <= 1 and service.mode.kind not in GLOBAL_KINDS
-    is_refreshed = service.task.container.image.pull_policy is not PullPolicy.MISSING
-    return bool(service.dray.schedule) and is_single and is_refreshed
 
 
 def lookups_for(service: ServiceSpec, need: Need, evidence: Evidence) -> list[str]:

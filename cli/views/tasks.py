@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from dray.cli.views.tables import Table
 from dray.cli.views.text import age, instant, plain_ports, ports_text, task_state, word
 from dray.crash_loops import restart_count
+from dray.images import short_digests
 
 if TYPE_CHECKING:
     from dray.views import Task
@@ -45,7 +46,7 @@ class TasksView:
             age(observed.since_unix_s, self.now_s) if observed else "",
             str(restarts_of(task)) if observed else "",
             ports_text(task.ports),
-            task.image,
+            short_digests(task.image),
             observed.address if observed and not task.is_replaced else "",
             task.reason or _traffic_text(task),
         )

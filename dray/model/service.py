@@ -351,6 +351,17 @@ class ServiceSpec:
     image_pin: ImagePin | None = None
 
     @property
+    def takes_pin(self) -> bool:
+        """Whether its image may be pinned.
+
+        Not if it is never pulled, nor if a scheduled job of one task pulls it anew for its runs.
+        """
+        policy = self.task.container.image.pull_policy
+        is_single = self.mode.replicas <= 1 and self.mode.kind not in GLOBAL_KINDS
+        pulls_per_run = bool(self.dray.schedule) and is_single and policy is not PullPolicy.MISSING
+        return policy is not PullPolicy.NEVER and not pulls_per_run
+
+    @property
     def pinned_image(self) -> ImageOptions:
         """The image as nodes pull it: by its digest if it is pinned, which needs no second pull."""
         image = self.task.container.image

@@ -38,11 +38,13 @@ from dray.node.agent.core.assignment import (
     without_earlier_jobs,
 )
 from dray.node.agent.core.container_request import Work, unexplained_work
+from dray.node.agent.core.image_retries import has_new_image_source
 from dray.node.agent.core.publication import is_returning, is_served, service_facts
 from dray.node.agent.core.task import (
     ContainerEnded,
     Event,
     HealthSeen,
+    ImageSourceChanged,
     TaskState,
     Wanted,
     end_reason,
@@ -261,6 +263,11 @@ class Agent:
             state = self.tasks.states[task_id]
             if state.health is Health.UNHEALTHY:  # a new restart rule may end it
                 self.tasks.apply(task_id, HealthSeen(state.health, state.reason.partition(": ")[2]))
+                self._wake(task_id)
+            elif state.state is AttemptState.REJECTED and has_new_image_source(
+                before, assigned, task_id
+            ):
+                self.tasks.apply(task_id, ImageSourceChanged())
                 self._wake(task_id)
         self.tasks.changed.send()
 

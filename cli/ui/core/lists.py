@@ -16,6 +16,7 @@ from dray.cli.views.jobs import JobsView
 from dray.cli.views.tables import Table
 from dray.cli.views.tasks import restarts_of, state_text
 from dray.cli.views.text import CRASH_LOOP, age, bytes_text, counted, cpus, ports_text, word
+from dray.images import short_digests
 from dray.views import SlotState
 
 if TYPE_CHECKING:
@@ -251,7 +252,7 @@ _TASKS: Final = (
     _count("RESTARTS", lambda task: str(restarts_of(task)), restarts_of, 7),
     _text("REV", lambda task: str(task.runs_revision or task.service_revision or ""), spare=7),
     _text("ADDRESS", lambda task: task.observed.address if task.observed else "", spare=8),
-    _text("IMAGE", lambda task: task.image, spare=9),
+    _text("IMAGE", lambda task: short_digests(task.image), spare=9),
     _text("REASON", lambda task: task.reason, spare=6),
 )
 _SERVICES: Final = (
@@ -268,7 +269,9 @@ _SERVICES: Final = (
     _count("REV", lambda it: str(it.record.revision), lambda it: it.record.revision, 6),
     _since("CHANGED", lambda service: service.record.created_unix_s, spare=8),
     _text("PORTS", lambda service: ports_text(service.record.spec.ports), spare=9),
-    _text("IMAGE", lambda it: it.record.spec.task.container.image.reference, spare=7),
+    _text(
+        "IMAGE", lambda it: short_digests(it.record.spec.task.container.image.reference), spare=7
+    ),
 )
 _PROJECTS: Final = (
     _name("PROJECT"),

@@ -48,7 +48,7 @@ from dray.node.agent.core.restarts import (
     restart_after,
 )
 from dray.node.runtime.core.signals import KILLED_EXIT_CODE, SIGNALLED_EXIT_CODE
-from dray.node.runtime.interface import Refused
+from dray.node.runtime.interface import Refusal, Refused
 
 __all__ = [
     "PULLS_MAX",
@@ -67,6 +67,7 @@ __all__ = [
     "HealthSeen",
     "HookFailed",
     "ImageReady",
+    "ImageSourceChanged",
     "MachineStops",
     "NobodyConnects",
     "Now",
@@ -222,6 +223,11 @@ class MachineStops:
 
 
 @dataclass(frozen=True, slots=True)
+class ImageSourceChanged:
+    """The task has a new login for its registry, or its image was pinned."""
+
+
+@dataclass(frozen=True, slots=True)
 class StepRefused:
     """The engine, the network or a volume refused this attempt."""
 
@@ -244,6 +250,7 @@ Event: TypeAlias = (
     Wanted
     | WaitOver
     | ImageReady
+    | ImageSourceChanged
     | ContainerCreated
     | ContainerStarted
     | HookFailed
@@ -677,7 +684,8 @@ def _refused(state: TaskState, event: Event, rules: TaskRules, now: Now) -> Task
         rules,
         now,
         is_own=True,
-        is_passing=refused.retryable,
+        # A login is renewed, or a node that has the image returns.
+        is_passing=refused.retryable or refused.refusal is Refusal.IMAGE_DENIED,
     )
 
 
@@ -778,6 +786,18 @@ def _next_attempt(state: TaskState, event: Event, _rules: TaskRules, now: Now) -
     )
 
 
+def _pull_again(state: TaskState, _event: Event, rules: TaskRules, now: Now) -> TaskState:
+    """Retry at once a task that never got its image; a job that has given up stays failed."""
+    if (
+        state.image_digest
+        or not state.is_wanted
+        or (rules.is_job and not state.next_attempt_unix_s)
+    ):
+        return state
+    due = replace(state, next_attempt_unix_s=now.unix_s, failures=0)
+    return _next_attempt(due, WaitOver(), rules, now)
+
+
 _Handler: TypeAlias = Callable[[TaskState, Event, TaskRules, Now], TaskState]
 
 _STEPS: Final[Mapping[tuple[AttemptState, type], _Handler]] = MappingProxyType(
@@ -823,6 +843,7 @@ _STEPS: Final[Mapping[tuple[AttemptState, type], _Handler]] = MappingProxyType(
         (_Attempt.COMPLETED, WaitOver): _next_attempt,
         (_Attempt.FAILED, WaitOver): _next_attempt,
         (_Attempt.REJECTED, WaitOver): _next_attempt,
+        (_Attempt.REJECTED, ImageSourceChanged): _pull_again,
     }
 )
 """The transition for each pair of state and event; all other pairs change nothing."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -10,13 +12,18 @@ import pytest
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition, NotFound, Unavailable
 from dray.model import (
+    AttemptState,
+    ContentKind,
+    ContentRef,
     ImageOptions,
     ProjectParts,
     PullPolicy,
+    RestartCondition,
+    RestartPolicy,
 )
 from dray.node.agent.core.container_request import Work, container_request
 from dray.node.agent.session.image_queries import read_image
-from dray.node.agent.tasks.contents import ContentFiles
+from dray.node.agent.tasks.contents import Content, ContentFiles
 from dray.node.agent.tasks.images import TaskImages
 from dray.node.runtime.docker.logins import with_own_login
 from dray.node.runtime.fake.adapter import FakeRuntime
@@ -30,7 +37,7 @@ from dray.node.runtime.interface import (
     RegistryCredentials,
 )
 from dray.views import ImageLookup
-from tests.node_agent import CLUSTER, Contents, a_task, an_entry
+from tests.node_agent import CLUSTER, Contents, Rig, a_task, an_entry
 
 PINNED = "example.com/app:latest@sha256:" + "1" * 64
 LOGIN = b'{"username": "me", "password": "new"}'
@@ -78,6 +85,27 @@ async def test_without_a_copy_the_reason_is_the_registrys(tmp_path: Path, error)
     assert isinstance(refused, Refused)
     assert "latest@sha256:111111111111 not found" in refused.message
     assert refused.retryable == isinstance(error, Unavailable)
+
+
+@pytest.mark.parametrize("condition", [RestartCondition.ANY, RestartCondition.NONE])
+async def test_a_new_login_retries_a_failed_task_at_once(tmp_path: Path, condition) -> None:
+    """Whether it waits or has given up; the task that runs keeps its container."""
+    engine = FakeEngine(SystemClock().unix_s, images=["web:1"])
+    node = await asyncio.to_thread(Rig, tmp_path / "n", lambda: FakeRuntime(engine))
+    rule = RestartPolicy(condition, delay_s=3_600.0)
+    entries = (an_entry(), an_entry("api", image=ImageOptions(PINNED), restart=rule))
+    tasks = (a_task(1), a_task(2, "api"))
+    login = ContentRef(ContentKind.REGISTRY_AUTH, "example.com")
+    login = replace(login, digest=hashlib.sha256(LOGIN).digest())
+    node.leader.contents["example.com"] = Content(LOGIN)
+    async with node.daemon():
+        await node.assign(*tasks, entries=entries)
+        healthy = await node.reached(AttemptState.RUNNING)
+        await node.reached(AttemptState.REJECTED, 2)
+        engine.registry[PINNED] = engine.platform
+        await node.assign(*tasks, entries=entries, parts=ProjectParts("shop", contents=(login,)))
+        await node.reached(AttemptState.RUNNING, 2, attempt=2)
+        assert node.report(1) == healthy
 
 
 async def test_the_nodes_own_login_is_tried_after_the_projects() -> None:

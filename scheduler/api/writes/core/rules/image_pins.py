@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from dray.errors import InvalidRequest
 from dray.images import is_digest
-from dray.model import ProjectSpec, PullPolicy, ServiceRecord, ServiceSpec
+from dray.model import ProjectSpec, ServiceRecord, ServiceSpec
 
 __all__ = ["with_pins"]
 
@@ -36,7 +36,6 @@ def _with_pin(service: ServiceSpec, record: ServiceRecord | None) -> ServiceSpec
         # A program that reads a service and changes its image sends the old image's pin back.
         is_stale = pin == record.spec.image_pin
         return dataclasses.replace(service, image_pin=None) if is_stale else service
-    is_released = new.pull_policy not in (old.pull_policy, PullPolicy.MISSING)
-    if pin is not None or is_released:
+    if pin is not None or not service.takes_pin:
         return service
     return dataclasses.replace(service, image_pin=record.spec.image_pin)

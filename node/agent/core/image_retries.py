@@ -1,0 +1,28 @@
+"""Decides whether a new assignment may help a task that could not get its image. Pure."""
+
+from __future__ import annotations
+
+from dray.images import registry_of
+from dray.model import ContentKind
+from dray.names import TaskId
+from dray.node.agent.core.assignment import AssignedTasks
+
+__all__ = ["has_new_image_source"]
+
+
+def has_new_image_source(
+    before: AssignedTasks | None, after: AssignedTasks, task_id: TaskId
+) -> bool:
+    """Return whether a task has another login for its registry, or a pin that it lacked."""
+    if before is None or task_id not in before.tasks or task_id not in after.tasks:
+        return False
+    return _source(before, task_id) != _source(after, task_id)
+
+
+def _source(assigned: AssignedTasks, task_id: TaskId) -> tuple[str, bytes]:
+    """Return the image of a task, and the digest of its login."""
+    task = assigned.tasks[task_id]
+    reference = assigned.entry(task).template.container.image.reference
+    key = (ContentKind.REGISTRY_AUTH, registry_of(reference))
+    contents = assigned.parts(task.slot.project).contents
+    return reference, next((ref.digest for ref in contents if (ref.kind, ref.key) == key), b"")
