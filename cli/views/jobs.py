@@ -95,7 +95,8 @@ def job_lines(job: Job) -> list[str]:
     for run in job.runs[:3]:
         name = f"run {run.number}" if run.number else "it"
         if run.exit_code is None:
-            lines.append(f"{name} is running{f': {run.reason}' if run.reason else ''}")
+            state = "has not finished" if run.reason else "is running"
+            lines.append(f"{name} {state}{f': {run.reason}' if run.reason else ''}")
             continue
         took = age(run.started_unix_s, run.ended_unix_s)
         when = f"at {instant(run.ended_unix_s)}{f' after {took}' if took else ''}"

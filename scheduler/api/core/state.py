@@ -43,6 +43,7 @@ from dray.node_messages import PullProgress
 from dray.scheduler.api.core.canary import canary_message, canary_status, traffic_percent
 from dray.scheduler.api.core.drain_blockers import drain_blockers
 from dray.scheduler.api.core.interfaces import LeaderMemory
+from dray.scheduler.api.core.stuck_runs import stuck_runs
 from dray.scheduler.api.core.task_warnings import crash_warning, node_warning, why_outdated
 from dray.scheduler.planning.reconcile import AssignedTask, NodeObservation, TaskIndex
 from dray.scheduler.store.core.keys import node_key, project_key, service_key
@@ -385,7 +386,8 @@ class State:
         converged_unix_s = self._converged_unix_s(key, tasks)
         is_watched = self.now_unix_s < converged_unix_s < NEVER
         unpublished, is_published = self._unpublished(key)
-        others = (*drain_blockers(self.snapshot, self.memory, tasks), *unpublished)
+        stuck = stuck_runs(self.snapshot, record, self.tasks_of, self.now_unix_s)
+        others = (*drain_blockers(self.snapshot, self.memory, tasks), *unpublished, *stuck)
         return Service(
             record,
             _counts((task.state, task.is_crash_looping, task.observed) for task in tasks),

@@ -7,6 +7,8 @@ import pytest
 from dray.client import Write
 from dray.errors import InvalidRequest, NotFound, RevisionConflict
 from dray.model import (
+    AttemptReport,
+    AttemptState,
     Healthcheck,
     HealthcheckKind,
     JobRun,
@@ -14,6 +16,7 @@ from dray.model import (
     ServiceKey,
     ServiceMode,
     ServiceModeKind,
+    SlotKey,
 )
 from dray.names import RequestId
 from dray.scheduler.store.core import keys
@@ -21,7 +24,7 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import RunVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import Job, LogQuery, RunOptions
-from tests.builders import a_service, an_id, node_id
+from tests.builders import a_service, a_task, an_id, node_id
 from tests.contract.client.rig import Cluster, cluster, project_of, with_nodes
 
 BACKUP = a_service(
@@ -111,3 +114,22 @@ async def test_jobs_are_told_with_their_runs() -> None:
             pass
         (asked,) = made.first.relays.opened
         assert asked[0] == node_id(1)
+
+
+async def test_a_stuck_run_is_a_problem_of_its_job() -> None:
+    """`up` and `explain` print problems, so neither calls the job well while ticks are skipped."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(project_of(BACKUP))
+        await client.run_service("shop", "backup")
+        task = a_task(1, SlotKey("shop", "backup-run-1", 1))
+        await made.assign({1: [task]})
+        rejected = AttemptReport(
+            task.task_id, 1, AttemptState.REJECTED, reason="no such image", next_attempt_unix_s=9e9
+        )
+        made.report(rejected)
+        made.lead()
+        service = (await client.get_service("shop", "backup")).service
+        assert service.problems == (
+            "run 1 is stuck: no such image; `dray stop shop/backup-run-1` ends it",
+        )
