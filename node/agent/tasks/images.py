@@ -22,6 +22,7 @@ from dray.node.runtime.interface import (
     PullProgress,
     Refusal,
     Refused,
+    RegistryCredentials,
     Runtime,
 )
 
@@ -29,6 +30,8 @@ __all__ = ["PeerImage", "TaskImages", "is_local_enough"]
 
 PeerImage: TypeAlias = Callable[[TaskId], AsyncGenerator[bytes, None]]
 """Yields the archive of a task's image from another node; raises `NotFound` if none has it."""
+
+REGISTRY_PATIENCE_S: Final = 10.0  # without a manifest from the registry, before a copy is tried
 
 _Progress: TypeAlias = Callable[[PullProgress], None]
 _COPY_CANNOT_HELP: Final = (Refusal.DISK_FULL, Refusal.WRONG_PLATFORM, Refusal.INVALID)
@@ -42,11 +45,18 @@ def is_local_enough(image: ImageOptions) -> bool:
 class TaskImages:
     """The images of the node's tasks."""
 
-    def __init__(self, runtime: Runtime, contents: ContentFiles, peer: PeerImage | None) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        contents: ContentFiles,
+        peer: PeerImage | None,
+        patience_s: float = REGISTRY_PATIENCE_S,
+    ) -> None:
         """Set where images come from; without `peer` none is copied."""
         self._runtime = runtime
         self._contents = contents
         self._peer = peer
+        self._patience_s = patience_s
         self._copying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def ensure(self, work: Work, progress: _Progress) -> Pulled | Refused:
@@ -65,9 +75,10 @@ class TaskImages:
         credentials = await self._contents.credentials(image.reference, work.parts)
         if isinstance(credentials, Refused):
             return credentials
-        pulled = await self._runtime.pull(image, credentials=credentials, progress=progress)
-        if isinstance(pulled, Refused) and is_local_enough(image):
-            pulled = await self._copy(work, pulled, progress)
+        if self._peer is not None and is_local_enough(image):
+            pulled = await self._pull_or_copy(work, credentials, self._peer, progress)
+        else:
+            pulled = await self._runtime.pull(image, credentials=credentials, progress=progress)
         return pulled if isinstance(pulled, Pulled) else _with_name(image, pulled)
 
     async def create(self, request: ContainerRequest) -> Created | Refused:
@@ -88,26 +99,61 @@ class TaskImages:
         copy = await self._runtime.pull(replace(never, reference=copy_reference(image.reference)))
         return copy if isinstance(copy, Pulled) else found
 
-    async def _copy(self, work: Work, refused: Refused, progress: _Progress) -> Pulled | Refused:
-        """Copy an image that could not be pulled; return `refused` if no other node has it."""
-        if self._peer is None or refused.refusal in _COPY_CANNOT_HELP:
-            return refused
+    async def _pull_or_copy(
+        self,
+        work: Work,
+        credentials: RegistryCredentials | None,
+        peer: PeerImage,
+        progress: _Progress,
+    ) -> Pulled | Refused:
+        """Pull an image; copy it if its registry refuses, or is slow to respond."""
+        image = work.entry.template.container.image
+        has_layers = asyncio.Event()
+
+        def note(pulled: PullProgress) -> None:
+            if pulled.layers_total:
+                has_layers.set()
+            progress(pulled)
+
+        pull = self._runtime.pull(image, credentials=credentials, progress=note)
+        pulling = asyncio.create_task(pull, name="pull")
+        try:
+            await asyncio.wait({pulling}, timeout=self._patience_s)
+            if not pulling.done() and not has_layers.is_set():
+                with contextlib.suppress(DrayError):  # the registry may still respond
+                    return await self._copy(work, peer, progress)
+            result = await pulling
+        finally:
+            pulling.cancel()
+            await asyncio.gather(pulling, return_exceptions=True)
+        if isinstance(result, Pulled) or result.refusal in _COPY_CANNOT_HELP:
+            return result
+        try:
+            return await self._copy(work, peer, progress)
+        except NotFound:
+            return result
+        except DrayError as error:
+            text = f"{result.message}; copying it from another node failed: {error.message}"
+            return replace(result, message=text, retryable=True)
+
+    async def _copy(self, work: Work, peer: PeerImage, progress: _Progress) -> Pulled:
+        """Copy an image from another node, once for all tasks that need it.
+
+        Raises:
+            NotFound: No node has it.
+            DrayError: The copy failed.
+        """
         image = work.entry.template.container.image
         async with self._copying.setdefault(image.reference, asyncio.Lock()):
             if isinstance(found := await self._find_local(image), Pulled):
-                return found  # another task has copied it meanwhile
-            try:
-                async with contextlib.aclosing(self._peer(work.task.task_id)) as pieces:
-                    first = await anext(pieces, b"")
-                    archive = _with_progress(first, pieces, progress)
-                    await self._runtime.import_image(copy_reference(image.reference), archive)
-            except NotFound:
-                return refused
-            except DrayError as error:
-                text = f"{refused.message}; copying it from another node failed: {error.message}"
-                return replace(refused, message=text, retryable=True)
-            found = await self._find_local(image)
-            return found if isinstance(found, Pulled) else refused
+                return found
+            async with contextlib.aclosing(peer(work.task.task_id)) as pieces:
+                first = await anext(pieces, b"")
+                archive = _with_progress(first, pieces, progress)
+                await self._runtime.import_image(copy_reference(image.reference), archive)
+            if isinstance(found := await self._find_local(image), Refused):
+                raise NotFound(found.message)
+            return found
 
 
 async def _with_progress(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Final, TypeAlias, TypeVar
@@ -21,11 +22,8 @@ OwnLogin: TypeAlias = Callable[[str], bytes]
 """Returns the node's entry of Docker's `auths` for a registry, or nothing; blocks."""
 
 # Docker Hub reports a private image as missing, and limits the rate of anonymous pulls.
-_LOGIN_MAY_HELP: Final = (
-    Refusal.IMAGE_DENIED,
-    Refusal.IMAGE_NOT_FOUND,
-    Refusal.REGISTRY_UNREACHABLE,
-)
+_LOGIN_MAY_HELP: Final = (Refusal.IMAGE_DENIED, Refusal.IMAGE_NOT_FOUND)
+_RATE_LIMIT: Final = re.compile(r"too ?many ?requests|rate limit", re.IGNORECASE)
 
 
 def read_own_login(registry: str) -> bytes:
@@ -51,7 +49,7 @@ async def with_own_login(
     result = await request(credentials)
     if not isinstance(result, Refused) or own_login is None:
         return result
-    if result.refusal not in _LOGIN_MAY_HELP:
+    if result.refusal not in _LOGIN_MAY_HELP and not _RATE_LIMIT.search(result.message):
         return result
     registry = registry_of(reference)
     try:

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from dray.images import registry_of
 from dray.model import ImageOptions
+from dray.node.runtime.docker.adapter import DockerRuntime
+from dray.node.runtime.docker.logins import read_own_login
 from dray.node.runtime.interface import Pulled, Refusal, Refused, RegistryCredentials
+from dray.views import ImageLookup
 from tests.certificates import Authority
 from tests.contract.runtime.rig import IMAGE, DockerRig
 from tests.lab import Host
@@ -82,6 +87,54 @@ async def test_an_identity_token_logs_in(rig: DockerRig, private_image: str) -> 
         given = RegistryCredentials("0000", "", REFRESH_TOKEN)
         pulled = await runtime.pull(image, credentials=given)
         assert isinstance(pulled, Pulled), pulled
+
+
+async def test_the_nodes_own_login_serves_when_the_projects_has_expired(
+    rig: DockerRig, private_image: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """For lookups as for pulls; it is read from Docker's `config.json`."""
+    auths = {registry_of(private_image): {"identitytoken": REFRESH_TOKEN}}
+    await asyncio.to_thread((tmp_path / "config.json").write_text, json.dumps({"auths": auths}))
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    expired = RegistryCredentials("0000", "", "another token")
+    runtime = DockerRuntime(rig.host.docker_socket, own_login=read_own_login)
+    try:
+        digest = await runtime.resolve_image(private_image, expired)
+        assert isinstance(digest, str), digest
+        pulled = await runtime.pull(ImageOptions(f"{private_image}@{digest}"), credentials=expired)
+        assert isinstance(pulled, Pulled), pulled
+    finally:
+        await runtime.close()
+
+
+# Stores an index of an image and of the same for another processor as the tag "both".
+MAKE_INDEX = """
+import hashlib, json, sys, urllib.request as web
+kind = "application/vnd.docker.distribution.manifest"
+opener = web.build_opener(web.ProxyHandler({}))
+with opener.open(web.Request(sys.argv[1] + "1", headers={"Accept": kind + ".v2+json"})) as reply:
+    body = reply.read()
+one = {"mediaType": kind + ".v2+json", "size": len(body)}
+one["digest"] = "sha256:" + hashlib.sha256(body).hexdigest()
+both = [{**one, "platform": {"os": "linux", "architecture": name}} for name in sys.argv[2:]]
+index = {"schemaVersion": 2, "mediaType": kind + ".list.v2+json", "manifests": both}
+body, headers = json.dumps(index).encode(), {"Content-Type": index["mediaType"]}
+opener.open(web.Request(sys.argv[1] + "both", body, headers, method="PUT")).close()
+print("sha256:" + hashlib.sha256(body).hexdigest())
+"""
+
+
+async def test_an_image_for_several_platforms_is_pinned_to_its_index(rig: DockerRig) -> None:
+    """Each node takes its own platform from it, and reports the same digest."""
+    name = (await rig.offer_image()).removesuffix(":1")
+    url = f"http://{name.replace('/', '/v2/', 1)}/manifests/"
+    async with rig.runtime() as runtime:
+        own = (await runtime.info()).architecture
+        command = [sys.executable, "-c", MAKE_INDEX, url, "s390x", own]
+        digest = (await asyncio.to_thread(run, command, rig.host.lab.switch_place())).stdout.strip()
+        assert await runtime.resolve_image(f"{name}:both", None) == digest
+        assert isinstance(await runtime.pull(ImageOptions(f"{name}:both@{digest}")), Pulled)
+        assert digest in (await runtime.inspect_image(ImageLookup(f"{name}:both"))).digests
 
 
 # What a registry, or a proxy before it, answers; and what becomes of the pull.

@@ -72,6 +72,23 @@ async def test_an_image_is_copied_once_and_runs_without_its_digest(tmp_path: Pat
     assert [piece async for piece in read_image(runtime, ImageLookup(PINNED))]
 
 
+async def test_a_silent_registry_is_not_waited_for(tmp_path: Path) -> None:
+    """The engine would take up to two minutes to give it up."""
+
+    class Silent(FakeRuntime):
+        async def pull(self, image, **options):
+            if image.pull_policy is not PullPolicy.NEVER:
+                await asyncio.Event().wait()
+            return await super().pull(image, **options)
+
+    def peer(_):
+        return read_image(a_runtime(PINNED), ImageLookup(PINNED))
+
+    runtime = Silent(FakeEngine(SystemClock().unix_s))
+    images = TaskImages(runtime, ContentFiles(Contents(), tmp_path, tmp_path), peer, 0.0)
+    assert isinstance(await images.ensure(a_work(), lambda _: None), Pulled)
+
+
 @pytest.mark.parametrize("error", [NotFound("no source"), Unavailable("broke off")])
 async def test_without_a_copy_the_reason_is_the_registrys(tmp_path: Path, error) -> None:
     """A copy that broke off is retried; the message has no digest of 64 digits."""
