@@ -1,17 +1,19 @@
 """Decides from which nodes the image of a task may be copied. Pure.
 
 A copy must not give a project an image that it could not pull. So a project gets only what its own
-tasks have, or the digest that it is pinned to, which the registry confirmed to it.
+tasks have, the digest that it is pinned to, which the registry confirmed to it, or an image that is
+evidently its own.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from dray.errors import PermissionDenied
-from dray.model import AttemptReport, Platform, ServiceSpec, TaskAssignment
+from dray.images import is_sent, registry_of, repository_of
+from dray.model import AttemptReport, ContentKind, Platform, ServiceSpec, TaskAssignment
 from dray.names import NodeId, TaskId
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ImageLookup
@@ -67,10 +69,25 @@ def image_sources(
                     break
 
     sources = list(islice(holders(), OWN_SOURCES_MAX))
-    if spec.image_pin is not None:
-        by_digest = ImageLookup(image.reference, platform=platform)
-        sources += [(peer, by_digest) for peer in peers[:OTHER_SOURCES_MAX]]
+    if spec.image_pin is not None or _is_own(snapshot, task.slot.project, image.reference):
+        by_name = ImageLookup(image.reference, platform=platform)
+        sources += [(peer, by_name) for peer in peers[:OTHER_SOURCES_MAX]]
     return sources
+
+
+def _is_own(snapshot: Snapshot, project: str, reference: str) -> bool:
+    """Return whether a project built an image or has a login for it, and no other one names it."""
+    record = snapshot.projects.get(project)
+    login = (ContentKind.REGISTRY_AUTH, registry_of(reference))
+    has_login = record is not None and any((ref.kind, ref.key) == login for ref in record.contents)
+    if not has_login and not is_sent(reference):
+        return False
+    others = {
+        other.spec.task.container.image.reference
+        for other in chain(snapshot.services.values(), snapshot.revisions.values())
+        if other.project != project
+    }
+    return repository_of(reference) not in map(repository_of, others)
 
 
 def _spec_of(snapshot: Snapshot, task: TaskAssignment) -> ServiceSpec | None:

@@ -7,8 +7,17 @@ from dataclasses import replace
 import pytest
 
 from dray.errors import PermissionDenied
-from dray.model import AttemptReport, AttemptState, ImagePin, Platform
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    ContentKind,
+    ContentRef,
+    ImagePin,
+    Platform,
+    ProjectSpec,
+)
 from dray.scheduler.nodes.core.image_sources import image_sources
+from dray.scheduler.store.core.records import ProjectRecord
 from dray.views import ImageLookup
 from tests.builders import a_record, a_service, a_slot, a_snapshot, a_task, node_id, task_id
 
@@ -41,6 +50,20 @@ def test_another_project_does_not_get_it_by_its_name() -> None:
     assert sources("other") == []
     by_digest = ImageLookup(f"{TAG}@{DIGEST}", platform="linux/amd64")
     assert sources("other", ImagePin(DIGEST)) == [(node_id(2), by_digest)]
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_a_project_with_a_login_gets_an_image_that_no_other_one_names(is_shared: bool) -> None:
+    """An unpinned service whose only replica fails over has no task to copy from."""
+    other = a_service(image="example.com/app:2" if is_shared else "example.com/api:1")
+    records = [a_record(a_service(image=TAG)), a_record(other, project="other")]
+    snapshot = a_snapshot(records, {1: [a_task(1, a_slot(1))]})
+    assert image_sources(snapshot, {}, NODES, node_id(1), task_id(1)) == []
+    login = ContentRef(ContentKind.REGISTRY_AUTH, "example.com")
+    shop = ProjectRecord(ProjectSpec("shop", ()), contents=(login,))
+    snapshot = replace(snapshot, projects={"shop": shop})
+    found = image_sources(snapshot, {}, NODES, node_id(1), task_id(1))
+    assert found == ([] if is_shared else [(node_id(2), ImageLookup(TAG, "", "linux/amd64"))])
 
 
 def test_a_node_gets_only_images_of_its_own_tasks() -> None:
