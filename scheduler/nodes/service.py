@@ -243,6 +243,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         if not isinstance(opened, Link):
             await self._write(context, opened, None)
             return
+        opened.host = _host_of(context)
         try:
             await self._carry(context, opened, streams)
         finally:

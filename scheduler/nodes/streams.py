@@ -28,6 +28,8 @@ from dray.node_messages import (
     NodeConfig,
     OpenRelay,
     Ping,
+    Refused,
+    RefusedReason,
     Rejoin,
     RemoveOrphans,
     RemoveVolumes,
@@ -62,6 +64,7 @@ TICK_SHARE: Final = 4.0  # pause between ticks, in durations of one: thousands o
 TICK_MAX_S: Final = 0.3
 CALM_S: Final = 1.0  # pause while every node is ready; a removed one is told that late at most
 ORIGINAL_TIMEOUT_S: Final = 3.0  # for a node to show that it runs; below the timeout of a Hello
+CLOCK_STEP_S: Final = 10.0  # a smaller change of the wall clock is not treated as a step
 UNREAD_LENGTH_MAX: Final = 200  # characters of the error of an unreadable report
 CHANGES_KEPT_MAX: Final = 20_000  # changes of condition that no round has taken yet
 
@@ -72,6 +75,7 @@ class Link:
     def __init__(self, stream: int) -> None:
         """Start with nothing to send."""
         self.stream = stream
+        self.host = ""  # IP address that the stream comes from
         self.config: NodeConfig | None = None
         self.ingress: IngressConfig | None = None
         self.activity = asyncio.Event()  # set by each message of the node, and by the stream's end
@@ -155,6 +159,7 @@ class NodeStreams:
         self._stirred = asyncio.Event()  # something may have ended the calm
         self._changes: list[ConditionChange] = []
         self._is_over = False
+        self._boot_unix_s = clock.unix_s() - clock.boottime_s()
 
     async def run(self) -> None:
         """Judge nodes and ping suspects until cancelled."""
@@ -174,7 +179,21 @@ class NodeStreams:
 
     def tick(self) -> None:
         """Update what changes with time alone; due every `TICK_S`."""
-        self._handle(Ticked(self._registered(), self._clock.unix_s()))
+        now_unix_s = self.read_clock()
+        self.observations.forget_clones(now_unix_s)
+        self._handle(Ticked(self._registered(), now_unix_s))
+
+    def read_clock(self) -> float:
+        """Return the wall clock; if somebody has set it, first move all observed times with it."""
+        now_unix_s = self._clock.unix_s()
+        before_s, self._boot_unix_s = self._boot_unix_s, now_unix_s - self._clock.boottime_s()
+        if abs(step_s := self._boot_unix_s - before_s) >= CLOCK_STEP_S:
+            self._log.warning("the clock was set", duration_ms=round(step_s * 1000))
+            self.observations.shift_clock(step_s)
+            for link in self._links.values():
+                link.put(Ping(0))  # nodes compare their clocks with each message
+            self._changed.set()
+        return now_unix_s
 
     # ---- streams
 
@@ -190,24 +209,30 @@ class NodeStreams:
         link = Link(next(self._numbers))
         link.config = welcome.config
         self._links[link.stream] = link
-        self._handle(Opened(link.stream, hello, welcome, push, self._clock.unix_s()))
+        self._handle(Opened(link.stream, hello, welcome, push, self.read_clock()))
         return link
 
     async def find_original(self, node_id: NodeId, boot_id: str, address: str) -> str:
         """Return the address of another host that runs as a node, and note the caller as its copy.
 
         A stream from another boot may be left over from before a power cut, so it must answer.
+        It gives way to a caller that has the node's advertised address, if it has not.
 
         Args:
             node_id: The node id that the caller claims.
             boot_id: The caller's boot id.
-            address: Where it calls from, for the fault's message.
+            address: The IP address that it calls from.
 
         Returns:
             The original's IP address; empty: no other host runs as this node.
         """
         link, info = self._link(node_id), self.observations.info(node_id)
         if link is None or info is None or not boot_id or info.boot_id in ("", boot_id):
+            return ""
+        if address == info.advertise_address != link.host:
+            text = f"this host is a copy of {info.name}, which is back at {address}"
+            link.end(Refused(RefusedReason.CLONE, text, retry_after_s=30.0))
+            self.closed(link)
             return ""
         link.activity.clear()
         link.put(Ping(0))  # the pings of `Sessions` count from 1
@@ -229,7 +254,7 @@ class NodeStreams:
         node_id = self._sessions.node_of(link.stream)
         if isinstance(message, GrantRequest) and node_id is not None:
             self.granting.ask(node_id, link, message)
-        self._handle(Received(link.stream, message, self._clock.unix_s()))
+        self._handle(Received(link.stream, message, self.read_clock()))
 
     def unread(self, link: Link, error: Exception) -> None:
         """Note that a message of a node cannot be read; it is skipped, and the stream continues."""

@@ -14,7 +14,7 @@ from typing import Final
 from dray.model import AttemptReport, AttemptState
 from dray.names import TaskId
 
-__all__ = ["by_own_clock"]
+__all__ = ["by_own_clock", "shift_time", "shift_times"]
 
 _NOTHING: Final = AttemptReport(TaskId(""), 0, AttemptState.PENDING)
 
@@ -52,4 +52,19 @@ def by_own_clock(
         since_unix_s=own(said.since_unix_s, kept_since),
         started_unix_s=own(said.started_unix_s, kept.started_unix_s),
         next_attempt_unix_s=due_unix_s,
+    )
+
+
+def shift_time(unix_s: float, step_s: float) -> float:
+    """Return a time after the leader's clock was set forward by `step_s`; 0 stays "never"."""
+    return unix_s + step_s if unix_s else 0.0
+
+
+def shift_times(report: AttemptReport, step_s: float) -> AttemptReport:
+    """Return a report with the same ages after the leader's clock was set forward by `step_s`."""
+    return replace(
+        report,
+        since_unix_s=shift_time(report.since_unix_s, step_s),
+        started_unix_s=shift_time(report.started_unix_s, step_s),
+        next_attempt_unix_s=shift_time(report.next_attempt_unix_s, step_s),
     )

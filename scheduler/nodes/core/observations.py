@@ -46,7 +46,7 @@ from dray.node_messages import (
     UsageReport,
     VolumeReport,
 )
-from dray.scheduler.nodes.core.attempt_times import by_own_clock
+from dray.scheduler.nodes.core.attempt_times import by_own_clock, shift_time, shift_times
 from dray.scheduler.nodes.core.conditions import (
     SILENT_NEEDED,
     WITNESSES_NEEDED,
@@ -79,6 +79,7 @@ JUDGE_EARLIEST_S: Final = 3.0  # with half of them
 JUDGE_LATEST_S: Final = 15.0
 ASKS_WITHIN_S: Final = 3.0  # a node with singletons asks every second for their grants
 AWAY_S: Final = 3.0  # a node whose stream only broke is back by then
+CLONE_KEPT_S: Final = 90.0  # a refused copy calls again within 30 s
 EARLIER_MAX: Final = 9  # earlier attempts of one task that are kept beside its newest
 UNHEARD_MAX: Final = 16  # nodes that are named before they are judged
 LATELY_S: Final = 60.0  # how long a node counts as recently ready
@@ -189,6 +190,9 @@ class Observations:
             NodeId, set[NodeId]
         ] = {}  # by target: the reporters that do not reach it
         self._asking: dict[NodeId, float] = {}  # nodes with singletons: when they last asked
+        self._clones: dict[NodeId, float] = {}  # when a copy of each node last called
+        self._clock_steps = 0
+        self._is_clock_set_back = False
         self._may_judge = False
         self._false_alarm_at_s = -math.inf
         self._few_since_s: float | None = None
@@ -253,11 +257,36 @@ class Observations:
         return node.info if node else None
 
     def note_clone(self, node_id: NodeId, message: str, now_unix_s: float) -> None:
-        """Note that another daemon uses a node's id; kept until the node's next life."""
+        """Note that another daemon uses a node's id; kept while that keeps calling."""
         node = self._node(node_id)
+        self._clones[node_id] = now_unix_s
         if node.clone is None:
             node.seen = None
             node.clone = Fault(FaultKind.CLONE, now_unix_s, message)
+
+    def forget_clones(self, now_unix_s: float) -> None:
+        """End the faults of nodes whose copy has not called for `CLONE_KEPT_S`."""
+        for node_id, called_unix_s in tuple(self._clones.items()):
+            if abs(now_unix_s - called_unix_s) >= CLONE_KEPT_S:
+                del self._clones[node_id]
+                if (node := self._nodes.get(node_id)) is not None:
+                    node.clone, node.seen = None, None
+
+    def shift_clock(self, step_s: float) -> None:
+        """Keep all ages as they are: the leader's wall clock was set forward by `step_s`."""
+        self._clock_steps += 1
+        self._is_clock_set_back = step_s < 0
+        for node in self._nodes.values():
+            node.since_unix_s = shift_time(node.since_unix_s, step_s)
+            node.lapses_unix_s = shift_time(node.lapses_unix_s, step_s)
+            node.engine_away_since_unix_s = shift_time(node.engine_away_since_unix_s, step_s)
+            node.seen = None
+        for task_id, report in self._attempts.view().items():
+            self._attempts.put(task_id, shift_times(report, step_s))
+        self._earlier = {
+            task_id: tuple(shift_times(report, step_s) for report in reports)
+            for task_id, reports in self._earlier.items()
+        }
 
     def note_unread(self, node_id: NodeId, why: str) -> bool:
         """Note that a report of a node cannot be read; return whether it is the first one.
@@ -426,7 +455,13 @@ class Observations:
     def observed(self) -> Observed:
         """Return an immutable view of nodes and attempts for planning."""
         nodes = {node_id: node.seen or node.observation() for node_id, node in self._nodes.items()}
-        return Observed(nodes, self._attempts.view(), self.traffic.by_revision())
+        return Observed(
+            nodes,
+            self._attempts.view(),
+            self.traffic.by_revision(),
+            self._clock_steps,
+            self._is_clock_set_back,
+        )
 
     def usage(self) -> Mapping[TaskId, TaskUsage]:
         """Return an immutable view of the tasks' usage; an absent task is unknown."""

@@ -12,7 +12,7 @@ from typing import Final
 from dray.model import MissedTicks, Overlap
 from dray.scheduler.planning.jobs.schedule import Schedule
 
-__all__ = ["AHEAD_MAX_S", "Clockwork", "Ticks", "next_step"]
+__all__ = ["AHEAD_MAX_S", "LATE_S", "Clockwork", "Ticks", "is_misdated", "next_step"]
 
 LATE_S: Final = 60.0  # a tick that is older was missed: electing a leader takes 15 s at most
 AHEAD_MAX_S: Final = 3_600.0  # a clock that was further ahead was wrong: it is counted again
@@ -48,6 +48,21 @@ class Ticks:
     skipped_reason: str = ""
     run_unix_s: float = 0.0
     ends_run: bool = False
+
+
+def is_misdated(schedule: Schedule, until_unix_s: float, now_unix_s: float) -> bool:
+    """Return whether to count ticks from now on, after the leader's clock was set back.
+
+    A tick that has just run is not repeated, but a job never loses several ticks.
+
+    Args:
+        schedule: The job's ticks.
+        until_unix_s: Every tick up to this time was decided before the clock was set.
+        now_unix_s: The leader's wall clock.
+    """
+    following = schedule.after(now_unix_s + LATE_S)
+    loses_several = following is not None and following < until_unix_s
+    return loses_several or until_unix_s > now_unix_s + AHEAD_MAX_S
 
 
 def next_step(

@@ -52,7 +52,9 @@ def cause_of(situation: Situation, asked: RebalancingRecord, record: MovesRecord
         return None
     length_s, since_s = _hours(asked.settings, now_unix_s)
     is_new = not set(open_nodes(situation)) <= set(record.node_ids)
-    is_time = length_s > 0 and record.looked_unix_s < now_unix_s - since_s
+    # A time far in the future comes from a clock that was ahead.
+    is_recent = now_unix_s - since_s <= record.looked_unix_s <= now_unix_s + _DAY_S
+    is_time = length_s > 0 and not is_recent
     if not (is_new or is_time) or not _is_calm(situation):
         return None
     return Cause.NODES if is_new else Cause.TIME

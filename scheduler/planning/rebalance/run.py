@@ -136,7 +136,7 @@ def _settled(situation: Situation, run: MovesRun) -> MovesRun:
     for move in run.moves:
         live = tasks_of(situation, move.slot)
         others = [item for item in live if item.task.task_id != move.task_id]
-        age_s = situation.now_unix_s - move.since_unix_s
+        age_s = abs(situation.now_unix_s - move.since_unix_s)  # the clock may have been set back
         if len(others) == len(live):  # the old task has ended
             moved += bool(others) and not move.is_given_up
         elif move.is_given_up:

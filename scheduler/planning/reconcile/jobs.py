@@ -24,7 +24,14 @@ from dray.model import (
 )
 from dray.scheduler.planning.jobs.runs import free_number, run_of
 from dray.scheduler.planning.jobs.schedule import Schedule
-from dray.scheduler.planning.jobs.ticks import AHEAD_MAX_S, Clockwork, Ticks, next_step
+from dray.scheduler.planning.jobs.ticks import (
+    AHEAD_MAX_S,
+    LATE_S,
+    Clockwork,
+    Ticks,
+    is_misdated,
+    next_step,
+)
 from dray.scheduler.planning.reconcile.actions import (
     ActionReason,
     Note,
@@ -88,6 +95,10 @@ def _plan_ticks(
     stored = situation.snapshot.cron_verdicts.get(key)
     if stored is None or stored.schedule != told:
         known = CronVerdict(key, _applied_unix_s(record, now_unix_s), told)
+    elif situation.observed.is_clock_set_back and is_misdated(
+        schedule, stored.tick_unix_s, now_unix_s
+    ):
+        known = CronVerdict(key, now_unix_s, told)
     elif _has_early_clock(situation, stored):
         return
     else:
@@ -118,7 +129,8 @@ def _decide(
     """Return what becomes of the due ticks, and plan the runs that they start and end."""
     key, dray, now_unix_s = known.service, record.spec.dray, situation.now_unix_s
     runs = situation.runs_of(key)
-    before = _known(known, runs, now_unix_s)
+    ahead_max_s = LATE_S if situation.observed.is_clock_set_back else AHEAD_MAX_S
+    before = _known(known, runs, now_unix_s + ahead_max_s)
     progress = [progress_of(situation, each, _slots(situation, each)) for each in runs]
     suspects = [
         (each, state)
@@ -164,10 +176,10 @@ def _has_early_clock(situation: Situation, stored: CronVerdict) -> bool:
     return 0.0 <= now_unix_s - leader.record.since_unix_s < SETTLED_S
 
 
-def _known(stored: CronVerdict, runs: Iterable[ServiceRecord], now_unix_s: float) -> Ticks:
+def _known(stored: CronVerdict, runs: Iterable[ServiceRecord], latest_unix_s: float) -> Ticks:
     """Return what was decided, also by a plan of which only the run was committed."""
     due = [run.due_unix_s for each in runs if (run := each.spec.dray.run) is not None]
-    made = [each for each in due if each <= now_unix_s + AHEAD_MAX_S]  # clocks of leaders differ
+    made = [each for each in due if each <= latest_unix_s]  # clocks of leaders differ
     until_unix_s = max(stored.tick_unix_s, *made, 0.0)
     waits_unix_s = 0.0 if stored.waits_unix_s in made else stored.waits_unix_s
     return Ticks(until_unix_s, waits_unix_s, stored.skipped_unix_s, stored.skipped_reason)

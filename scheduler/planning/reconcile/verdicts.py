@@ -39,6 +39,7 @@ from dray.scheduler.store.core.records import (
 
 __all__ = ["loose_ends", "verdict_key"]
 
+_SKEW_MAX_S: Final = 60.0  # between the clocks of two leaders
 _GONE: Final = "its subject is gone"
 
 
@@ -97,9 +98,8 @@ def _nodes(situation: Situation) -> Iterable[VerdictChange]:
             continue
         if node_id not in situation.snapshot.assignments:
             yield VerdictDrop(stored[node_id], _GONE)
-        elif not stored[
-            node_id
-        ].down_since_unix_s:  # the scheduler that removed it has another clock
+        elif not 0 < stored[node_id].down_since_unix_s <= situation.now_unix_s + _SKEW_MAX_S:
+            # The scheduler that removed it has another clock, or this one was ahead.
             yield VerdictPut(NodeVerdict(node_id, situation.now_unix_s), "node removed")
 
 

@@ -75,6 +75,7 @@ class DirtyProjects:
         self._swept: dict[str, None] = {}
         self._waiting: set[str] = set()
         self._timed: set[str] = set()
+        self._clock_steps = 0
 
     @property
     def has_more(self) -> bool:
@@ -118,7 +119,11 @@ class DirtyProjects:
             _queue(self._changed, _global_projects(snapshot))
         if nodes or touched:
             _queue(self._changed, self._waiting)
-        if is_time:
+        is_clock_set, self._clock_steps = (
+            observed.clock_steps != self._clock_steps,
+            observed.clock_steps,
+        )
+        if is_time or is_clock_set:
             _queue(self._changed, self._timed)
             self._timed = set()
         if before is None or is_full or before.cluster != snapshot.cluster:

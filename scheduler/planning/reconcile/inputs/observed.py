@@ -77,6 +77,8 @@ class Observed:
             ended.
         requests: What the cluster's proxies have answered, by service and revision. The counts may
             fall when another scheduler leads or a machine restarts.
+        clock_steps: How often the leader's wall clock was set in this term.
+        is_clock_set_back: Whether the last of these steps went back.
     """
 
     nodes: Mapping[NodeId, NodeObservation] = field(default_factory=dict)
@@ -84,6 +86,8 @@ class Observed:
     requests: Mapping[ServiceKey, Mapping[ServiceRevision, RequestCounts]] = field(
         default_factory=dict
     )
+    clock_steps: int = 0
+    is_clock_set_back: bool = False
 
     def serves(self, node_id: NodeId, task_id: TaskId) -> bool:
         """Return whether a task was reported as running and healthy, on a node that is up."""

@@ -1,0 +1,60 @@
+"""Plans go on when the leader's clock is corrected."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.model import StoreRevision
+from dray.names import SchedulerId
+from dray.scheduler.planning.reconcile import Observed
+from dray.scheduler.store.core.records import LeaderRecord
+from dray.scheduler.store.core.snapshot import Leader, Snapshot
+from tests.builders import CLUSTER_ID, an_id
+from tests.contract.reconcile.test_jobs import a_job, end_all, ended, go_on, runs
+from tests.contract.reconcile.world import World
+
+
+class Corrected(World):
+    """A world whose leader was elected at 1,000 s, and can have its clock set back."""
+
+    is_set_back = False
+
+    def snapshot(self) -> Snapshot:
+        """Return the store with the leader's record."""
+        record = LeaderRecord(SchedulerId(an_id(1)), CLUSTER_ID, 1, "", since_unix_s=1_000.0)
+        return replace(super().snapshot(), leader=Leader(record, StoreRevision(1)))
+
+    def observed(self) -> Observed:
+        """Return the reports, and whether the clock was set back."""
+        return replace(super().observed(), is_clock_set_back=self.is_set_back)
+
+
+def _corrected_after_a_run(schedule: str, error_s: float) -> World:
+    world = Corrected.of(a_job(schedule=schedule), nodes=1)
+    world.carry_out(world.plan())
+    world.now_unix_s = 1_000.0 + error_s
+    go_on(world)
+    end_all(world)
+    assert len(ended(world)) == 1
+    world.now_unix_s, world.is_set_back = 1_040.0, True
+    go_on(world)
+    return world
+
+
+@pytest.mark.parametrize("error_s", [600.0, 70 * 86_400.0], ids=["minutes", "months"])
+def test_a_job_runs_at_its_next_tick_after_the_correction(error_s: float) -> None:
+    """It does not wait until the clock reaches the last tick that ran."""
+    world = _corrected_after_a_run("* * * * *", error_s)
+    world.now_unix_s = 1_081.0
+    go_on(world)
+    assert runs(world) == ["dump-run-2"]
+
+
+def test_a_tick_that_ran_a_little_early_is_not_repeated() -> None:
+    """A daily job runs once that day."""
+    world = _corrected_after_a_run("30 0 * * *", 900.0)
+    world.now_unix_s = 1_801.0
+    go_on(world)
+    assert runs(world) == []

@@ -1,0 +1,93 @@
+"""The leader's streams when its clock is set, and when a second host claims a node's id."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dray.clock import ManualClock
+from dray.log import get_logger
+from dray.model import AttemptReport, AttemptState, ClusterRecord, Epoch, FaultKind, NodeRecord
+from dray.node_messages import (
+    AttemptReports,
+    Hello,
+    NodeConfig,
+    Ping,
+    Pong,
+    RefusedReason,
+    Welcome,
+)
+from dray.scheduler.nodes.streams import ORIGINAL_TIMEOUT_S, NodeStreams
+from tests.builders import CLUSTER_ID, an_id, an_info, node_id, task_id
+
+NODE, ADDRESS, ELSEWHERE = node_id(1), "192.0.2.2", "192.0.2.3"
+
+
+async def connect(clock, host=ADDRESS):
+    """Return the streams of a leader, and the link of its one node."""
+    streams = NodeStreams(
+        Epoch(1, 2), clock=clock, log=get_logger(__name__), registered=lambda: frozenset({NODE})
+    )
+    info = replace(an_info(1), boot_id="original", advertise_address=ADDRESS)
+    config = NodeConfig(NodeRecord(NODE, CLUSTER_ID, "n1", "10.192.0.0/23"))
+    welcome = Welcome(ClusterRecord(CLUSTER_ID), config, an_id(8), "0.1.0", 8)
+    link = streams.open(Hello(info), welcome, None)
+    link.host = host
+    assert await link.next() == welcome
+    streams.tick()
+    return streams, link
+
+
+def faults(streams):
+    """Return the node's faults by kind."""
+    return {each.kind: each.message for each in streams.observations.observed().nodes[NODE].faults}
+
+
+@pytest.mark.parametrize("step_s", [70 * 86_400.0, -70 * 86_400.0])
+async def test_ages_stay_when_the_clock_is_set(step_s):
+    """Timeouts and monitoring periods neither end at once nor last for months."""
+    clock = ManualClock()
+    streams, link = await connect(clock)
+    now_s = clock.unix_s()
+    report = AttemptReport(task_id(1), 1, AttemptState.RUNNING, started_unix_s=now_s - 5.0)
+    streams.receive(link, AttemptReports(True, (report,), sent_unix_s=now_s))
+    clock.set_unix(now_s + step_s)
+    streams.tick()
+    observed = streams.observations.observed()
+    assert observed.attempts[task_id(1)].started_unix_s == clock.unix_s() - 5.0
+    assert observed.nodes[NODE].since_unix_s == clock.unix_s()
+    assert (observed.clock_steps, observed.is_clock_set_back) == (1, step_s < 0)
+
+
+async def test_a_copy_is_reported_until_it_is_gone():
+    """The original keeps its stream."""
+    clock = ManualClock()
+    streams, link = await connect(clock)
+    finding = asyncio.create_task(streams.find_original(NODE, "copy", ELSEWHERE))
+    assert await link.next() == Ping(0)
+    streams.receive(link, Pong(0))
+    assert await finding == ADDRESS
+    assert ELSEWHERE in faults(streams)[FaultKind.CLONE]
+    assert streams.connected() == [NODE]
+    await clock.advance(100.0)
+    streams.tick()
+    assert faults(streams) == {}
+
+
+async def test_a_restart_and_a_reboot_are_no_copies():
+    """The stream from before a power cut is still open, but silent."""
+    clock = ManualClock()
+    streams, _ = await connect(clock)
+    assert await streams.find_original(NODE, "original", ADDRESS) == ""
+    finding = asyncio.create_task(streams.find_original(NODE, "next boot", ELSEWHERE))
+    await clock.advance(ORIGINAL_TIMEOUT_S)
+    assert await finding == ""
+    assert faults(streams) == {}
+
+
+async def test_the_host_with_the_nodes_address_is_the_original():
+    """A copy that connected while the original was off gives way."""
+    streams, link = await connect(ManualClock(), host=ELSEWHERE)
+    assert await streams.find_original(NODE, "back", ADDRESS) == ""
+    assert (await link.next()).reason is RefusedReason.CLONE
+    assert streams.connected() == []
