@@ -77,6 +77,7 @@ VERBS: Final[Mapping[str, str]] = {
     "secure": "add certificates to a cluster that has none",
     "backup": "save the state of the cluster to an encrypted file",
     "restore": "restore a cluster from a backup",
+    "recover-quorum": "continue with this manager after most are lost",
     "readdress": "tell the cluster the new address of this machine",
     "leave": "remove this machine from its cluster",
     "scheduler": "run a scheduler on this machine",

@@ -10,6 +10,9 @@ from pathlib import Path
 from typing import TextIO
 
 from dray.clock import SystemClock
+from dray.etcd_folders import OWN_FOLDER
+from dray.superseded import read_superseded
+from dray.node.clones import COPY_HINT, copy_problem, read_host
 from dray.errors import DrayError, FailedPrecondition
 from dray.machine.restart_settings import (
     has_engine_settings,
@@ -76,6 +79,7 @@ async def diagnose(settings: NodeSettings, out: TextIO) -> int:
     access = await asyncio.to_thread(
         certificate_problems, settings.tls_files, settings.scheduler, SystemClock().unix_s()
     )
+    access = (*await asyncio.to_thread(_membership_problems, settings), *access)
     if config is None:
         for problem, repair in access:
             print(f"problem  {problem}\nrepair   {repair}", file=out)
@@ -88,6 +92,16 @@ async def diagnose(settings: NodeSettings, out: TextIO) -> int:
         return report(replace(await examine(config, engine), access=access), out)
     finally:
         await engine.close()
+
+
+def _membership_problems(settings: NodeSettings) -> list[tuple[str, str]]:
+    """Return that this host is a copy or a superseded manager, with the repair. Blocks."""
+    found = []
+    if (host := read_host(settings.data_dir)) is not None and host.original:
+        found.append((copy_problem(settings.name, host.original), COPY_HINT))
+    if (marker := read_superseded(Path(OWN_FOLDER))) is not None:
+        found.append((marker.problem, marker.hint))
+    return found
 
 
 async def examine(config: NetworkConfig, engine: EngineNetworks) -> Examination:

@@ -1,6 +1,6 @@
 """Puts the node daemon together and runs its loops.
 
-    disk ─▶ identity, life ─▶ (a new node joins) ─▶ parts ─▶ loops under the supervisor
+    disk ─▶ identity, life ─▶ (a new node joins) ─▶ clone check ─▶ parts ─▶ loops under the supervisor
 
 The supervisor restarts a loop that fails; no other loop depends on the state that is lost then.
 """
@@ -20,7 +20,10 @@ from typing import TYPE_CHECKING
 from dray import __version__
 from dray.addresses import HostPort
 from dray.clock import Clock, SystemClock, sleep_in_step
-from dray.errors import DrayError
+from dray.errors import DrayError, FailedPrecondition
+from dray.etcd_folders import OWN_FOLDER
+from dray.node.agent.session.identity_check import ask_for_original
+from dray.node.clones import COPY_HINT, CloneCheck, Host, copy_problem
 from dray.log import Logger
 from dray.metrics_server import MetricsServer
 from dray.model import (
@@ -140,12 +143,14 @@ class Server:
             clock,
             random.Random(secrets.randbits(64)),
             self._log,
-            SessionSettings(settings.scheduler, certificate, settings.insecure),
+            SessionSettings(settings.scheduler, certificate, settings.insecure, Path(OWN_FOLDER)),
         )
         try:
             config = await asyncio.to_thread(disk.read_config)
             if config is None or identity.cluster_id is None:
                 identity, config = await self._join(base, identity)
+            clones = await _clone_check(settings, base, config)
+            await clones.wait_until_admitted()
             self._node = _Node(settings, base, identity, config)
             await self._node.run()
         finally:
@@ -180,6 +185,27 @@ class Server:
         await session.join()
         assert session.config is not None
         return session.identity, session.config
+
+
+async def _clone_check(settings: NodeSettings, base: _Base, config: NodeConfig) -> CloneCheck:
+    """Return the check of whether this host is a copy of another one."""
+    boot_id = await asyncio.to_thread(base.disk.boot_id)
+    certificate, record = base.session.certificate, config.record
+
+    async def ask_leader() -> str | None:
+        return await ask_for_original(
+            tuple(dict.fromkeys((*settings.scheduler, *config.schedulers))),
+            None if certificate is None else await certificate.current(),
+            insecure=settings.insecure,
+            cluster_id=record.cluster_id,
+            node_id=record.node_id,
+            boot_id=boot_id,
+        )
+
+    here = Host(boot_id, settings.advertise)
+    return CloneCheck(
+        settings.data_dir, record.name, here, settings.gossip_port, ask_leader, base.clock, base.log
+    )
 
 
 async def _ignore(_: object) -> None:
@@ -357,6 +383,7 @@ class _Node:
         add("gossip", self._run_gossip)
         add("agent", self._agent.run)
         add("session", self._session.run)
+        add("clones", self._stop_if_copy)
         add("relays", self._relays.run)
         if self._renewal is not None:
             add("certificate", self._renewal.run)
@@ -393,6 +420,23 @@ class _Node:
             self._agent.has_published.wait(), self._base.clock.sleep(ADOPTION_WAIT_S + 1)
         )
         await self._gossip.run()
+
+    async def _stop_if_copy(self) -> None:
+        """Stop all tasks and the daemon if this host, started in its absence, meets its original.
+
+        Raises:
+            FailedPrecondition: It is a copy; the next start of the daemon stays idle.
+        """
+        base, original = self._base, ""
+        while not original:
+            await sleep_in_step(base.clock, FAULTS_EVERY_S)
+            if self._session.is_id_taken:
+                original = await (await _clone_check(self._settings, base, self._config)).confirm()
+        await self._session.end_all()
+        tasks = self._agent.tasks
+        while not all(state.is_ended for state in tasks.states.values()):
+            await tasks.changed.wait(tasks.changed.number)
+        raise FailedPrecondition(copy_problem(self._config.record.name, original), hint=COPY_HINT)
 
     async def _drain(self) -> None:
         """Let tasks move to other nodes, if configured; all loops still run."""

@@ -74,6 +74,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     from dray.addresses import parse_host_port
     from dray.cli.access.joining import read_token, until_met
+    from dray.cli.machine.copies import refuse_copy
     from dray.cli.machine.former import former_node
     from dray.cli.machine.layout import Layout
     from dray.cli.machine.setup import Joined
@@ -87,6 +88,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     token = read_token(given.token, dict(context.settings.environment))
 
     async def join() -> Joined:
+        await refuse_copy(Layout())
         if given.wait:
             await until_met(address, token, given.wait)
         former = former_node(Layout())

@@ -50,6 +50,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     import sys
 
     from dray.cli.daemons import load_part
+    from dray.cli.machine.copies import find_original
     from dray.cli.machine.layout import Layout
     from dray.cli.machine.removal import own_files
     from dray.cli.machine.settings_files import unit_variables
@@ -63,9 +64,15 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     if not former.node_id and not own_files(layout):
         print("this machine is not in a cluster", file=context.out)
         return ExitCode.CONVERGED
-    machine = _Machine(context, layout, cleanup, former, given)
-    has_access = asyncio.run(machine.look())
-    if former.node_id and not has_access:
+    original = asyncio.run(find_original(layout))
+    machine = _Machine(context, layout, cleanup, former, given, is_copy=bool(original))
+    is_unreachable = not original and not asyncio.run(machine.look()) and former.node_id
+    if original:
+        context.warn(
+            f"this host is a copy of node {former.name}: the original at {original} stays in the "
+            "cluster"
+        )
+    if is_unreachable:
         context.warn(
             "the cluster does not answer, or does not let this machine drain itself. Its "
             "tasks stop here, and start elsewhere half a minute later. To move them first, "
@@ -83,7 +90,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
             return ExitCode.REFUSED
     done = asyncio.run(machine.leave())
     _report(context, former, done)
-    if former.node_id and not has_access:
+    if is_unreachable:
         context.warn(
             f"the cluster still lists this machine; run elsewhere: dray node rm {former.name}"
         )
@@ -94,7 +101,7 @@ class _Machine:
     """This machine with everything that takes it out of its cluster."""
 
     def __init__(
-        self, context: Context, layout: Layout, cleanup: Any, former: Any, given: argparse.Namespace
+        self, context: Context, layout: Layout, cleanup: Any, former: Any, given: argparse.Namespace, *, is_copy: bool = False
     ) -> None:
         from dray.cli.machine.removal import kept_folder
         from dray.cli.machine.store.departure import own_server
@@ -104,7 +111,9 @@ class _Machine:
         self._cleanup = cleanup
         self._former = former
         self._given = given
-        self._store = own_server(layout, [each.host for each in former.schedulers])
+        self._is_copy = is_copy  # then the node and the etcd member are the original's
+        managers = [each.host for each in former.schedulers]
+        self._store = None if is_copy else own_server(layout, managers)
         self._kept = kept_folder(layout) if given.keep_data else None
 
     async def look(self) -> bool:
@@ -127,6 +136,8 @@ class _Machine:
         from dray.cli.machine.registry import access
 
         wishes = Wishes(self._given.force, self._given.timeout)
+        if self._is_copy:
+            return await leave(self._parts(None), wishes)
         async with access(self._context, self._former) as registry:
             return await leave(self._parts(registry), wishes)
 

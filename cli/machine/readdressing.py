@@ -1,6 +1,6 @@
 """Gives this machine its new address in its cluster, while its containers go on.
 
-`Readdressing.run` is `dray readdress`. The machine keeps its identity as a node. Each step finds
+`Readdressing.run` is `dray readdress`, and `recover_quorum` is `dray recover-quorum`. The machine keeps its identity as a node. Each step finds
 what an earlier try has done, so the command may be repeated after any failure.
 """
 
@@ -17,6 +17,8 @@ from dray.addresses import HostPort
 from dray.cli.access.contact import Met, meet
 from dray.cli.daemons import load_part
 from dray.cli.machine.core.proc import local_addresses
+from dray.cli.machine.copies import take_over
+from dray.cli.machine.store.settings import known_as
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.settings_files import unit_variables
 from dray.cli.machine.steps import Place, Steps
@@ -109,6 +111,7 @@ class Readdressing:
         )
         tls = await asyncio.to_thread(layout.identity.read)
         managers = await self._managers(own, host, tls)
+        await take_over(layout, managers)
         schedulers = (HostPort(address, API_PORT), *managers) if is_manager else managers
         known = [str(each) for each in schedulers]
         if managers and not is_alone:  # at once: others replace the tasks of a silent machine
@@ -134,6 +137,25 @@ class Readdressing:
 
         await steps.until("node", is_ready)
         return Readdressed(own.place.name, address, own.cluster_id, schedulers)
+
+    async def recover_quorum(self) -> Readdressed:
+        """Continue as the only manager, at the same address.
+
+        Raises:
+            FailedPrecondition: This host is no manager, or others still run.
+            DrayError: A step failed; the command can be repeated.
+        """
+        _, address = await asyncio.to_thread(known_as, self._layout)
+        if not address:
+            raise FailedPrecondition(
+                "this host is not a manager with a managed etcd",
+                hint="run it on a manager that is left; if there is none: `dray restore FILE`",
+            )
+        if not await asyncio.to_thread(_is_here, address):
+            raise FailedPrecondition(
+                f"this manager no longer has its address {address}", hint="dray readdress --alone"
+            )
+        return await self.run(None, address, is_alone=True)
 
     def _own(self, address: str) -> _Own:
         """Return what this machine is in its cluster."""

@@ -38,7 +38,7 @@ from dray.scheduler.store.mirror import Mirror
 from dray.scheduler.store.own_entry import tell
 from dray.tls import Tls, TlsFiles
 
-__all__ = ["StoreIdentity"]
+__all__ = ["StoreIdentity", "stop_etcd"]
 
 _EVERY_S: Final = 1.0
 _AT_REST_S: Final = 10.0  # while nothing is being replaced
@@ -162,6 +162,12 @@ def _signed_anew(certificate: bytes, authority: Authority, now_unix_s: float) ->
         valid_s=life_of(certificate).length_s,
         hosts=(*addresses, *hosts),
     )
+
+
+def stop_etcd(files: TlsFiles) -> None:
+    """Stop the etcd that shows these files, if it is known to run. Blocks on the disk."""
+    if (started := Started.read(files.ca)) is not None:
+        _end_etcd(started.pid)
 
 
 def _end_etcd(pid: int) -> None:

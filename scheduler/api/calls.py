@@ -57,6 +57,10 @@ FORWARD_S: Final = 3.0  # for the leader's answer; a new one is elected within i
 _SERVICE: Final = "/dray.api.v1.ClusterService/"
 _CHANNELS_MAX: Final = 16  # to former leaders; then all are closed
 _STORE_AWAY: Final = (Unavailable, DeadlineExceeded, AmbiguousWrite)  # it cannot say why itself
+_QUORUM_HINT: Final = (
+    "if most managers are down, `dray status` shows it: start them, or if they are lost for good, "
+    "run `dray recover-quorum` on one that is left"
+)
 _VERSION_PARTS_MAX: Final = 4
 _NAMED: Final = ("project", "service", "node")
 _PROJECT_PATHS: Final = (  # where requests name their project
@@ -111,7 +115,7 @@ class Calls:
 
     async def unary(self, call: Unary, request: Any, context: Any) -> Message:
         """Answer a call, or refuse it with an `ErrorDetail`."""
-        environment = self._environment
+        environment, is_forwarding = self._environment, False
         try:
             with self.line(call.method, request, context):
                 leader = environment.leader_elsewhere()
@@ -119,13 +123,18 @@ class Calls:
                     raise NotLeader("there is no leader to ask", hint="try again in a moment")
                 is_asked = call.is_observed or call.needs_leader or _is_dry_run(request)
                 if is_asked and leader is not None:
+                    is_forwarding = True
                     forwarded = await self._forward(call, request, leader)
+                    is_forwarding = False
                     if forwarded is not None:
                         return forwarded
                 await self._states.prepare()
                 answer = await call.answer(request)
                 return _bounded(self.message(call.method, answer))
         except DrayError as error:
+            is_own = not is_forwarding and not environment.leads
+            if environment.runs_store and is_own and isinstance(error, (*_STORE_AWAY, NotLeader)):
+                error.hint = "; ".join(filter(None, (error.hint, _QUORUM_HINT)))
             if isinstance(error, _STORE_AWAY):
                 full = await asyncio.to_thread(environment.full_etcd_disk)
                 if full:

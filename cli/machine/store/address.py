@@ -28,6 +28,7 @@ from dray.cli.machine.store.members import (
 )
 from dray.cli.machine.store.settings import LOOPBACK, client_url, known_as, store_settings
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound, Unavailable
+from dray.superseded import read_superseded
 from dray.ports import PEER_PORT, STORE_PORT
 
 __all__ = ["move_store"]
@@ -79,13 +80,15 @@ class _Move:
                 raise FailedPrecondition(
                     f"the cluster already runs at {', '.join(managers)}, so this machine must not "
                     "continue alone",
-                    hint="leave out --alone",
+                    hint="to follow it: `dray readdress`, without --alone",
                 )
             await asyncio.to_thread(self._certify)
             await self._follow(managers)
             return
-        await asyncio.to_thread(self._certify)
         await asyncio.to_thread(take_back, self._layout, "readdress")
+        if marker := await asyncio.to_thread(read_superseded, self._layout.store_data):
+            raise FailedPrecondition(marker.problem, hint=marker.hint)
+        await asyncio.to_thread(self._certify)
         await self._steps.start_store(store_settings(self._layout, self._name, self._address))
         if not await self._gets_majority() and (others := await self._others()):
             running = await _running(others)
@@ -125,6 +128,7 @@ class _Move:
         try:
             await asyncio.to_thread(move_member, urls, tls, name, address)
         except NotFound:
+            await self._steps.services.stop("scheduler")  # it knows an earlier generation
             await self._steps.services.stop("etcd")
             await asyncio.to_thread(set_aside, layout, "readdress")
         has_data = await asyncio.to_thread(holds_data, layout)
@@ -213,7 +217,8 @@ def _check_alone(
     if running:
         raise FailedPrecondition(
             f"too few managers answer, but etcd still runs on {', '.join(running)}",
-            hint="if the others have new addresses, run `dray readdress --alone` there",
+            hint="if the cluster runs there, follow it: `dray readdress ADDRESS`. Otherwise stop "
+            "etcd there first: only one manager may continue alone",
         )
     if managers and not is_alone:
         raise FailedPrecondition(

@@ -7,22 +7,32 @@ from __future__ import annotations
 
 import os
 import sys
+import time
+from typing import Final
 from pathlib import Path
 
 from dray.access.lineage import Started
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.store.certificate import renew_store_certificate
-from dray.cli.machine.store.settings import store_command
+from dray.cli.machine.store.settings import known_as, store_command
+from dray.local_addresses import is_local_address
+from dray.superseded import read_superseded
 from dray.clock import SystemClock
 from dray.errors import DrayError
 
 __all__ = ["main"]
+
+POLL_INTERVAL_S: Final = 2.0
 
 
 def main(settings: Path) -> None:
     """Renew what is due, and become etcd."""
     layout = Layout(settings.parents[2])
     assert layout.store_settings == settings, settings
+    _wait_while_superseded(layout)
+    if (address := known_as(layout)[1]) and not is_local_address(address):
+        # With `ip_nonlocal_bind`, a copy of the disk would take the original's place among peers.
+        sys.exit(f"dray: this host does not have etcd's address {address}: run `dray readdress`")
     try:
         renew_store_certificate(layout, SystemClock().unix_s())
     except DrayError as error:  # the present one may do for now
@@ -33,6 +43,13 @@ def main(settings: Path) -> None:
         print(f"dray: {error}", file=sys.stderr, flush=True)
     command = store_command(settings)
     os.execvp(command[0], command)  # noqa: S606  (a list of words, no shell)
+
+
+def _wait_while_superseded(layout: Layout) -> None:
+    if marker := read_superseded(layout.store_data):
+        print(f"dray: {marker.problem}; {marker.hint}", file=sys.stderr, flush=True)
+    while read_superseded(layout.store_data):
+        time.sleep(POLL_INTERVAL_S)
 
 
 if __name__ == "__main__":

@@ -14,6 +14,8 @@ import random
 import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
+from pathlib import Path
+from dray.superseded import read_superseded
 from typing import Any, Final, TypeVar
 
 import grpc
@@ -103,11 +105,14 @@ class SessionSettings:
         schedulers: Their addresses; a leader may name more.
         certificate: What is shown to them, or None for plain text.
         insecure: Allow plain text beyond this machine.
+        etcd_data: Data directory of a managed etcd on this host. If that is superseded, it names
+            a scheduler that this node may not know.
     """
 
     schedulers: tuple[HostPort, ...]
     certificate: Certificate | None = None
     insecure: bool = False
+    etcd_data: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +183,8 @@ class Session:
         self.authorities: tuple[str, ...] = ()
         """Ids of the authorities that the cluster trusts, the one that signs first."""
         self.clock_check = ClockCheck()
+        self.is_id_taken = False
+        """Whether the leader's last response was that another daemon has this node's id."""
         self._call: Any = None
         self._reading: asyncio.Task[Any] | None = None
         self._writing: asyncio.Task[None] | None = None
@@ -205,6 +212,8 @@ class Session:
         turn = hops = failures = 0
         while True:
             addresses = self.addresses()
+            if failures and (successor := await self._successor()) is not None:
+                addresses = tuple(dict.fromkeys((*addresses, successor)))
             answering = [each for each in addresses if not self._is_silent(each)] or addresses
             address = hint or answering[turn % len(answering)]
             turn += 1
@@ -231,6 +240,13 @@ class Session:
         """Return the schedulers of the command line, then those that a leader named."""
         known = self.config.schedulers if self.config is not None else ()
         return tuple(dict.fromkeys((*self._settings.schedulers, *known)))[:ADDRESSES_MAX]
+
+    async def _successor(self) -> HostPort | None:
+        """Return the scheduler that has superseded this host's own; None: there is none."""
+        if self._settings.etcd_data is None:
+            return None
+        marker = await asyncio.to_thread(read_superseded, self._settings.etcd_data)
+        return None if marker is None else marker.successor
 
     def _is_silent(self, address: HostPort) -> bool:
         return is_silent(self._parts.discovery, address.host)
@@ -328,21 +344,21 @@ class Session:
 
     async def _refused(self, message: Refused) -> _Ended:
         name = message.reason.name.lower()
-        is_clone = message.reason is RefusedReason.CLONE
-        clone = {FaultKind.CLONE: message.message} if is_clone else {}
+        self.is_id_taken = message.reason is RefusedReason.CLONE
+        clone = {FaultKind.CLONE: message.message} if self.is_id_taken else {}
         self._parts.faults.tell("session", clone)
         self._parts.log.error("the leader refused this node", reason=name, error=message.message)
         wait_s = min(max(message.retry_after_s or REFUSED_WAIT_S, 1.0), 300.0)
         if message.reason is RefusedReason.REMOVED:
             if self._is_removed:
-                await self._end_all()
+                await self.end_all()
                 await self._give_up_id()
             else:  # the first time the scheduler may not have the newest entries yet
                 self._is_removed, wait_s = True, REMOVED_AGAIN_S
         return _Ended(wait_s=wait_s, reason=name)
 
-    async def _end_all(self) -> None:
-        """End all tasks: this node was removed, and the cluster runs them elsewhere.
+    async def end_all(self) -> None:
+        """End all tasks: this node was removed or is a copy, and the cluster runs them elsewhere.
 
         It also keeps no certificate's key.
         """
@@ -393,7 +409,7 @@ class Session:
             await self._kept(is_new, self._parts.disk.write_identity, identity)
             self.identity = identity
         self._last_leader = (welcome.leader_node_id, address, epoch)
-        self._is_removed = False
+        self._is_removed = self.is_id_taken = False
         self._parts.faults.tell("session", {})
         await self._parts.configured(config)
         self._unsaved = None  # this stream will bring the newest one

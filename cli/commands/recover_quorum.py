@@ -1,0 +1,62 @@
+"""Continue with this manager alone after most managers are lost. Run it as root, on one only.
+
+Containers keep running. Changes that this manager has missed are lost. If the other managers come
+back, they stop instead of forming a second cluster.
+"""
+
+from __future__ import annotations
+
+import argparse
+
+from dray.cli.context import Context
+from dray.cli.exit_status import ExitCode, UsageError
+
+__all__ = ["add_arguments", "run"]
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the verb's arguments."""
+    parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
+
+
+def run(given: argparse.Namespace, context: Context) -> ExitCode:
+    """Make this manager the only one, and print the next steps."""
+    import asyncio
+    import os
+    import sys
+
+    from dray.cli.machine.layout import Layout
+    from dray.cli.machine.readdressing import Readdressing
+    from dray.cli.machine.supervision.services import services_of_this_machine
+    from dray.errors import FailedPrecondition
+
+    if not given.yes and not sys.stdin.isatty():
+        raise UsageError("there is no terminal to ask for confirmation", hint="add --yes")
+    if os.geteuid() != 0:
+        raise FailedPrecondition(
+            "only root can change this machine", hint="sudo dray recover-quorum"
+        )
+    lost: list[str] = []
+
+    def confirm(others: str) -> bool:
+        lost.append(others)
+        if given.yes:
+            return True
+        question = f"Continue without {others}? Make sure that they are switched off. [y/N] "
+        print(question, end="", file=context.err, flush=True)
+        return sys.stdin.readline().strip().lower() in {"y", "yes"}
+
+    layout = Layout()
+    steps = Readdressing(layout, services_of_this_machine(layout), context.warn, confirm)
+    done = asyncio.run(steps.recover_quorum())
+    if not lost:
+        print("the cluster has quorum: there is nothing to recover", file=context.out)
+        return ExitCode.CONVERGED
+    print(
+        f"{done.name} is the only manager now; the cluster continues without {lost[0]}\n"
+        "for each that is gone for good: dray node rm --force NAME\n"
+        f"on each that comes back: dray readdress {done.address}\n"
+        "to add managers: dray token --manager",
+        file=context.out,
+    )
+    return ExitCode.CONVERGED

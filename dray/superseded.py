@@ -1,0 +1,65 @@
+"""Marks the etcd data of a manager that a quorum recovery or a restore has left behind.
+
+Neither etcd nor the scheduler starts on such data. The marker lies inside etcd's data directory, so
+it goes away when the manager rejoins and gets new data.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from dray.addresses import HostPort, parse_host_port
+from dray.atomic_files import write_file
+from dray.errors import InvalidRequest
+
+__all__ = ["Superseded", "mark_superseded", "read_superseded"]
+
+_FILE: Final = "superseded"
+
+
+@dataclass(frozen=True, slots=True)
+class Superseded:
+    """A marker: its file, and a scheduler of the cluster that continued, if that can be read."""
+
+    path: Path
+    successor: HostPort | None
+
+    @property
+    def problem(self) -> str:
+        """Why the manager is stopped."""
+        where = f" at {self.successor.host}" if self.successor else ""
+        return (
+            f"the cluster was recovered{where} without this manager, whose etcd and scheduler "
+            "stay stopped so that they form no second cluster"
+        )
+
+    @property
+    def hint(self) -> str:
+        """What the operator can do."""
+        host = self.successor.host if self.successor else "ADDRESS"
+        return (
+            f"to rejoin: `dray readdress {host}`; if this node was removed: `dray leave --force`, "
+            f"then `dray join`. Only if that cluster is lost for good, delete {self.path}"
+        )
+
+
+def mark_superseded(etcd_data: Path, successor: HostPort) -> None:
+    """Write the marker. Blocks on the disk.
+
+    Raises:
+        DrayError: The disk is full or broken.
+    """
+    write_file(etcd_data / _FILE, f"{successor}\n".encode())
+
+
+def read_superseded(etcd_data: Path) -> Superseded | None:
+    """Return the marker of an etcd data directory; None: it has none. Blocks on the disk."""
+    path = etcd_data / _FILE
+    try:
+        return Superseded(path, parse_host_port(path.read_text("ascii", "replace").strip()))
+    except OSError:
+        return None
+    except InvalidRequest:
+        return Superseded(path, None)

@@ -1,0 +1,166 @@
+"""Keeps a copy of a node's disk from running beside the original.
+
+The newest daemon with a node id wins in gossip, so after each boot the daemon asks the leader
+before it starts anything. A copy stays idle, also when the original is away later, until the
+operator runs `dray leave` or `dray readdress` on it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from dray.addresses import HostPort
+from dray.atomic_files import write_file
+from dray.clock import Clock
+from dray.errors import DrayError
+from dray.local_addresses import is_local_address
+from dray.log import Logger
+
+__all__ = ["COPY_HINT", "CloneCheck", "Host", "copy_problem", "read_host", "write_host"]
+
+RETRY_INTERVAL_S: Final = 1.0
+IDLE_INTERVAL_S: Final = 10.0  # an idle copy keeps asking, so that the cluster keeps reporting it
+RECONNECT_S: Final = 20.0  # an original that runs has reached a new leader by then
+CONNECT_TIMEOUT_S: Final = 1.0
+COPY_HINT: Final = (
+    "to make it a node of its own: `dray leave`, then `dray join`; to replace an original that is "
+    "gone for good: `dray readdress`"
+)
+_FILE: Final = "host.json"
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """The host on which a node's data directory was last in use.
+
+    Attributes:
+        boot_id: Its kernel's boot id.
+        address: Its advertised IP address.
+        original: IP address of the node of which this directory is a copy; empty: it is none.
+    """
+
+    boot_id: str
+    address: str
+    original: str = ""
+
+
+def read_host(directory: Path) -> Host | None:
+    """Return the record in a data directory; None: there is no readable one. Blocks."""
+    try:
+        fields = json.loads((directory / _FILE).read_bytes())
+        return Host(str(fields["boot_id"]), str(fields["address"]), str(fields["original"]))
+    except (OSError, ValueError, KeyError, TypeError):
+        return None
+
+
+def write_host(directory: Path, host: Host) -> None:
+    """Store the record. Blocks.
+
+    Raises:
+        DrayError: The disk is full or broken.
+    """
+    write_file(directory / _FILE, json.dumps(asdict(host)).encode())
+
+
+def copy_problem(name: str, original: str) -> str:
+    """Return the message for a copy of the node `name`, which runs at the address `original`."""
+    return f"this host is a copy of node {name}, which runs at {original}; the copy runs no tasks"
+
+
+@dataclass(frozen=True, slots=True)
+class CloneCheck:
+    """Finds out whether this host is a copy.
+
+    Attributes:
+        directory: The node's data directory.
+        name: The node's name.
+        here: This host.
+        gossip_port: The node's gossip port.
+        ask_leader: Returns the address of another host that runs as this node; empty: there is
+            none; None: no leader answers.
+        clock: The clocks.
+        log: The log.
+    """
+
+    directory: Path
+    name: str
+    here: Host
+    gossip_port: int
+    ask_leader: Callable[[], Awaitable[str | None]]
+    clock: Clock
+    log: Logger
+
+    async def wait_until_admitted(self) -> None:
+        """Return once this host may run as the node; a copy waits until its mark is removed."""
+        reported = ""
+        while (last := await asyncio.to_thread(read_host, self.directory)) is not None:
+            if last.original:
+                original = last.original
+                await self.ask_leader()
+            elif last.boot_id != self.here.boot_id and (original := await self._find(last)):
+                await self._store(replace(last, original=original))
+            else:
+                break
+            if original != reported:
+                self.log.error(copy_problem(self.name, original), hint=COPY_HINT)
+                reported = original
+            await self.clock.sleep(IDLE_INTERVAL_S)
+        if last != self.here:
+            await self._store(self.here)
+
+    async def confirm(self) -> str:
+        """Mark a running node as a copy if the leader says so; return the original's address."""
+        original = await self.ask_leader()
+        if original:
+            await self._store(replace(self.here, original=original))
+        return original or ""
+
+    async def _find(self, last: Host) -> str:
+        """Return the address of the original; empty: this host is no copy.
+
+        A daemon at the previous address may be the original without a stream to the leader, or
+        another node that has got that address.
+        """
+        free_since_s, is_logged = None, False
+        while True:
+            original = await self.ask_leader()
+            if original or not await self._is_previous_address_in_use(last.address):
+                return original or ""
+            now_s = self.clock.monotonic_s()
+            free_since_s = None if original is None else free_since_s or now_s
+            if free_since_s is not None and now_s - free_since_s >= RECONNECT_S:
+                return ""
+            if not is_logged:
+                is_logged = True
+                self.log.warning(
+                    "waiting for the leader: this host may be a copy of the node that runs at its "
+                    "previous address",
+                    address=last.address,
+                )
+            await self.clock.sleep(RETRY_INTERVAL_S)
+
+    async def _is_previous_address_in_use(self, address: str) -> bool:
+        if await asyncio.to_thread(is_local_address, address):
+            return False
+        return await _accepts(HostPort(address, self.gossip_port))
+
+    async def _store(self, host: Host) -> None:
+        try:
+            await asyncio.to_thread(write_host, self.directory, host)
+        except DrayError as error:  # the next start asks again
+            self.log.warning("host record not saved", error=str(error))
+
+
+async def _accepts(address: HostPort) -> bool:
+    with contextlib.suppress(OSError):  # includes the timeout
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            _, writer = await asyncio.open_connection(address.host, address.port)
+        writer.close()
+        return True
+    return False

@@ -1,0 +1,196 @@
+"""Stops a manager that a quorum recovery or a restore has left behind.
+
+Two such managers still have quorum in their old etcd, and would run every singleton a second time.
+Recovery raises the cluster's generation, so each scheduler compares generations with the managers
+that it once knew and that are now absent from its etcd; the lower one stops for good. Both sides
+call, because either may have a new address.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from dray.addresses import HostPort, parse_host_port
+from dray.atomic_files import write_file
+from dray.clock import Clock, sleep_in_step
+from dray.errors import DrayError, FailedPrecondition, InvalidRequest
+from dray.local_addresses import is_local_address
+from dray.log import Logger
+from dray.model import ClusterRecord, StoreRevision
+from dray.scheduler.store.core.codec import decode_as
+from dray.scheduler.store.core.keys import CLUSTER
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.interface import Store
+from dray.scheduler.store.mirror import Mirror
+from dray.superseded import mark_superseded, read_superseded
+
+__all__ = ["AbsentManagers", "ManagerParts", "wait_for_address", "wait_while_superseded"]
+
+INTERVAL_S: Final = 2.0  # far below the time for which a new leader grants no singleton
+TIMEOUT_S: Final = 2.0  # for each call; the first election waits this long for a silent manager
+PRUNE_EVERY_S: Final = 60.0
+KNOWN_MAX: Final = 16
+
+
+@dataclass(frozen=True, slots=True)
+class ManagerParts:
+    """What `AbsentManagers` works with.
+
+    Attributes:
+        address: This scheduler's address.
+        known_file: Keeps the addresses of other schedulers over restarts.
+        etcd_data: Data directory of this manager's etcd.
+        store: That etcd.
+        mirror: Its copy.
+        compare: Tells a scheduler this one's generation and returns its own; None: no response.
+        member_hosts: Returns the IP addresses of etcd's members.
+        stop_etcd: Stops this manager's etcd; blocks.
+        clock: The clocks.
+        log: The log.
+    """
+
+    address: HostPort
+    known_file: Path
+    etcd_data: Path
+    store: Store
+    mirror: Mirror
+    compare: Callable[[HostPort, ClusterRecord], Awaitable[int | None]]
+    member_hosts: Callable[[], Awaitable[set[str]]]
+    stop_etcd: Callable[[], None]
+    clock: Clock
+    log: Logger
+
+
+class AbsentManagers:
+    """Compares generations with absent managers.
+
+    Attributes:
+        has_compared: Set once all known managers were asked; until then this one must not lead.
+    """
+
+    def __init__(self, parts: ManagerParts) -> None:
+        """Do nothing before `run`."""
+        self._parts = parts
+        self.has_compared = asyncio.Event()
+        self._successor: HostPort | None = None
+
+    async def run(self) -> None:
+        """Compare until cancelled.
+
+        Raises:
+            FailedPrecondition: This manager is superseded.
+        """
+        parts = self._parts
+        saved = await asyncio.to_thread(_read_known, parts.known_file)
+        known, pruned_at_s = dict(saved), parts.clock.monotonic_s()
+        while True:
+            snapshot = await parts.mirror.wait_changed(StoreRevision(0))
+            cluster, present = snapshot.cluster, _addresses(snapshot) - {parts.address}
+            # At a start, the records of lost schedulers are there until their leases expire.
+            absent = known.keys() - present if self.has_compared.is_set() else set(known)
+            known.update(dict.fromkeys(sorted(present, key=str), cluster.generation))
+            await asyncio.gather(*(self._compare(peer, cluster, known) for peer in absent))
+            if self._successor is not None:
+                await asyncio.to_thread(parts.stop_etcd)
+                raise FailedPrecondition(
+                    f"the cluster was recovered at {self._successor.host} without this manager"
+                )
+            self.has_compared.set()
+            if absent and parts.clock.monotonic_s() - pruned_at_s >= PRUNE_EVERY_S:
+                pruned_at_s = parts.clock.monotonic_s()
+                await self._forget_removed(known, cluster.generation)
+            known = dict(sorted(known.items(), key=lambda item: item[0] in present)[-KNOWN_MAX:])
+            if known != saved:
+                with contextlib.suppress(DrayError):  # the disk is full: tried again
+                    await asyncio.to_thread(_write_known, parts.known_file, known)
+                    saved = dict(known)
+            await sleep_in_step(parts.clock, INTERVAL_S)
+
+    async def note_generation(self, generation: int, peer: HostPort) -> None:
+        """Mark this manager as superseded if a peer's generation is above its own.
+
+        Raises:
+            Unavailable: This scheduler does not know its own generation yet.
+        """
+        parts = self._parts
+        if generation <= parts.mirror.snapshot.cluster.generation or self._successor is not None:
+            return
+        with contextlib.suppress(DrayError, TimeoutError):  # without quorum the mirror counts
+            async with asyncio.timeout(TIMEOUT_S / 2):
+                item = (await parts.store.get(CLUSTER)).item
+            if item is not None and generation <= decode_as(item, ClusterRecord).generation:
+                return  # the same etcd: the mirror is only behind
+        try:
+            await asyncio.to_thread(mark_superseded, parts.etcd_data, peer)
+        except DrayError as error:  # it stops anyway, and compares again at its next start
+            parts.log.warning("etcd's data is not marked as superseded", error=str(error))
+        self._successor = peer
+
+    async def _compare(
+        self, peer: HostPort, cluster: ClusterRecord, known: dict[HostPort, int]
+    ) -> None:
+        generation = await self._parts.compare(peer, cluster)
+        if generation is None:
+            return
+        if generation < cluster.generation:
+            self._parts.log.warning("a superseded manager came back, and stops", address=str(peer))
+            del known[peer]
+        await self.note_generation(generation, peer)
+
+    async def _forget_removed(self, known: dict[HostPort, int], generation: int) -> None:
+        """Forget managers that were removed from this etcd; they cannot form a quorum again."""
+        with contextlib.suppress(DrayError, TimeoutError):
+            async with asyncio.timeout(TIMEOUT_S):
+                hosts = await self._parts.member_hosts()
+            for peer, seen_in in tuple(known.items()):
+                if seen_in == generation and peer.host not in hosts:
+                    del known[peer]
+
+
+async def wait_while_superseded(etcd_data: Path, clock: Clock, log: Logger) -> None:
+    """Return once this manager's etcd data is not marked as superseded."""
+    if marker := await asyncio.to_thread(read_superseded, etcd_data):
+        log.error(marker.problem, hint=marker.hint)
+    while await asyncio.to_thread(read_superseded, etcd_data):
+        await clock.sleep(INTERVAL_S)
+
+
+async def wait_for_address(address: str, clock: Clock, log: Logger) -> None:
+    """Return once this host has the manager's IP address.
+
+    A copy of a manager's disk has the original's scheduler id, and would depose it again and again.
+    """
+    if not await asyncio.to_thread(is_local_address, address):
+        log.error(
+            f"this host does not have the manager's address {address}, so its scheduler waits",
+            hint="if the address has changed: `dray readdress`; on a copy of a disk: `dray leave`",
+        )
+    while not await asyncio.to_thread(is_local_address, address):
+        await clock.sleep(INTERVAL_S)
+
+
+def _addresses(snapshot: Snapshot) -> set[HostPort]:
+    addresses = set()
+    for text in snapshot.scheduler_addresses:
+        with contextlib.suppress(InvalidRequest):  # written by a newer version in another format
+            addresses.add(parse_host_port(text))
+    return addresses
+
+
+def _read_known(path: Path) -> dict[HostPort, int]:
+    """Return the generation in which each scheduler was last seen."""
+    try:
+        stored = json.loads(path.read_bytes())
+        return {parse_host_port(text): int(generation) for text, generation in stored.items()}
+    except (OSError, ValueError, TypeError, AttributeError, InvalidRequest):
+        return {}
+
+
+def _write_known(path: Path, known: dict[HostPort, int]) -> None:
+    write_file(path, json.dumps({str(peer): seen_in for peer, seen_in in known.items()}).encode())
