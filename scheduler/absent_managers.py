@@ -153,10 +153,13 @@ class AbsentManagers:
                     del known[peer]
 
 
-async def wait_while_superseded(etcd_data: Path, clock: Clock, log: Logger) -> None:
+async def wait_while_superseded(
+    etcd_data: Path, stop_etcd: Callable[[], None], clock: Clock, log: Logger
+) -> None:
     """Return once this manager's etcd data is not marked as superseded."""
     if marker := await asyncio.to_thread(read_superseded, etcd_data):
         log.error(marker.problem, hint=marker.hint)
+        await asyncio.to_thread(stop_etcd)  # the previous scheduler may have crashed before it did
     while await asyncio.to_thread(read_superseded, etcd_data):
         await clock.sleep(INTERVAL_S)
 
