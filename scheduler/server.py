@@ -12,27 +12,36 @@ import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import grpc
 
 from dray import __version__
-from dray.addresses import HostPort, is_loopback
+from dray.addresses import HostPort, is_ip, is_loopback, parse_service_url
 from dray.clock import Clock, SystemClock, sleep_in_step
 from dray.errors import DrayError, NotFound
 from dray.etcd_disk import full_etcd_disk
 from dray.heaps import trim_heaps
 from dray.log import Logger
 from dray.metrics_server import MetricsServer
-from dray.model import ContentRef, ServiceKey
+from dray.model import ClusterRecord, ContentRef, ServiceKey
 from dray.names import RandomIds
+from dray.scheduler.absent_managers import (
+    TIMEOUT_S,
+    AbsentManagers,
+    ManagerParts,
+    wait_for_address,
+    wait_while_superseded,
+)
 from dray.scheduler.access.callers import Callers
 from dray.scheduler.access.certificates import Certificates
 from dray.scheduler.access.secrets_keys import SecretsKeys
-from dray.scheduler.access.store_identity import StoreIdentity
+from dray.scheduler.access.store_identity import StoreIdentity, stop_etcd
 from dray.scheduler.api.context import Environment
 from dray.scheduler.api.core.sealing import NO_SEALER, Sealer, read_keys
+from dray.scheduler.api.managers import ManagerService, compare_generations
 from dray.scheduler.api.service import SERVICE_NAME, ClusterService
 from dray.scheduler.backups.daily import DailyBackups, Plan
 from dray.scheduler.gc_tuning import unfreeze_all
@@ -120,6 +129,7 @@ class Server:
         self._began_unix_s = self._clock.unix_s()
         self._stores: weakref.WeakSet[EtcdStore] = weakref.WeakSet()
         self._etcd_tls: Tls | None = None  # what is shown to etcd from now on
+        self._absent: AbsentManagers | None = None  # only with a managed etcd
 
     async def run(self) -> None:
         """Serve, campaign and lead until cancelled.
@@ -130,6 +140,9 @@ class Server:
             DrayError: An error that a restart does not mend; the message says what to do.
         """
         settings = self._settings
+        if (files := self._etcd_files) is not None:
+            stop = partial(stop_etcd, files)
+            await wait_while_superseded(_etcd_data(files), stop, self._clock, self._log)
         tls = await _read_tls(settings.tls_files)
         self._etcd_tls = await asyncio.to_thread(self._read_etcd_tls)
         memory = await asyncio.to_thread(StateFile.open, settings.data_dir, self._ids)
@@ -137,6 +150,10 @@ class Server:
             stack.callback(memory.close)
             parts = await stack.enter_async_context(self._parts(memory))
             certificates = await self._certificates(parts, memory) if tls is None else None
+            if files is not None and certificates is not None and certificates.has_store:
+                if is_ip(settings.advertise.host):
+                    await wait_for_address(settings.advertise.host, self._clock, self._log)
+                self._absent = self._absent_managers(parts, files, certificates)
             await stack.enter_async_context(self._serving(parts, memory, tls, certificates))
             metrics = MetricsServer(self._make_exposition, settings.metrics_listen)
             await asyncio.to_thread(metrics.start)
@@ -258,6 +275,41 @@ class Server:
             self._settings.certificate_life_s,
         )
 
+    def _absent_managers(
+        self, parts: _Parts, files: TlsFiles, certificates: Certificates
+    ) -> AbsentManagers:
+        """Return what stops this manager if the cluster was recovered without it."""
+        address = self._settings.advertise
+
+        async def compare(peer: HostPort, cluster: ClusterRecord) -> int | None:
+            tls = certificates.calling()
+            return await compare_generations(peer, tls, cluster, address, TIMEOUT_S)
+
+        async def member_hosts() -> set[str]:
+            members = await parts.store.members()
+            return {parse_service_url(url).address.host for m in members for url in m.peer_urls}
+
+        return AbsentManagers(
+            ManagerParts(
+                address,
+                self._settings.data_dir / "managers.json",
+                _etcd_data(files),
+                parts.store,
+                parts.mirror,
+                compare,
+                member_hosts,
+                partial(stop_etcd, files),
+                self._clock,
+                self._log,
+            )
+        )
+
+    async def _campaign(self, parts: _Parts) -> None:
+        """Take part in elections, once it is known that no other manager has superseded this."""
+        if self._absent is not None:
+            await self._absent.has_compared.wait()
+        await parts.election.run(lambda term: self._lead(parts, term))
+
     def _store(self, limits: EtcdLimits | None) -> EtcdStore:
         password = self._settings.etcd_password.get_secret_value()
         # A client that is made late begins with the servers that the others have learnt of.
@@ -319,6 +371,10 @@ class Server:
         api = ClusterService(environment, channel_to)
         api.add_to(bound.server)
         parts.nodes.add_to(bound.server, callers)
+        if self._absent is not None:
+            ManagerService(
+                callers, lambda: parts.mirror.snapshot.cluster, self._absent.note_generation
+            ).add_to(bound.server)
         add_health_and_reflection(bound, (SERVICE_NAME, NODE_SERVICE_NAME))
         await bound.server.start()
         try:
@@ -347,7 +403,9 @@ class Server:
     ) -> None:
         supervisor = Supervisor(clock=self._clock, rng=self._rng, log=self._log)
         supervisor.add("mirror", parts.mirror.run)
-        supervisor.add("election", lambda: parts.election.run(lambda term: self._lead(parts, term)))
+        supervisor.add("election", lambda: self._campaign(parts))
+        if self._absent is not None:
+            supervisor.add("absent managers", self._absent.run)
         supervisor.add(
             "leader watch",
             lambda: watch_leader(
@@ -566,6 +624,11 @@ def _load_arrays() -> None:
     """Import numpy, which schedulers do without that do not lead: the first plan finds it there."""
     arrays.load()
     trim_heaps()
+
+
+def _etcd_data(files: TlsFiles) -> Path:
+    """Return the data directory of a managed etcd, which lies beside its certificates."""
+    return files.ca.with_name("etcd")
 
 
 def _is_replaceable(path: Path | None) -> bool:

@@ -9,7 +9,6 @@ previous certificate is used again after their correction.
 from __future__ import annotations
 
 import asyncio
-import math
 import random
 from collections.abc import Awaitable, Callable
 
@@ -78,7 +77,7 @@ class Renewal:
         self._log = log
         self._life: Life | None = None
         self._renew_unix_s = 0.0
-        self._hurried_at_s = math.inf  # boot time: setting the clock must not delay it
+        self._chance = 0.0  # drawn for each certificate
         self._failures = 0
         self._again_at_s = 0.0  # monotonic
         self._error = ""
@@ -93,15 +92,15 @@ class Renewal:
                 continue
             if has_renewed or life != self._life:
                 self._life, self._failures, self._error = life, 0, ""
-                self._renew_unix_s = renew_unix_s(life, self._rng.random())
-                self._hurried_at_s = math.inf
+                self._chance = self._rng.random()
+                self._renew_unix_s = renew_unix_s(life, self._chance)
                 # If the clock is ahead of the issuer's, every new certificate is due at once.
                 is_futile = has_renewed and self._clock.unix_s() >= self._renew_unix_s
                 pause_s = pauses_s(life)[1] if is_futile else 0.0
                 self._again_at_s = self._clock.monotonic_s() + pause_s
-            if self._hurried_at_s == math.inf and self._is_outdated(tls):
-                now_s = self._clock.boottime_s()
-                self._hurried_at_s = renew_soon_unix_s(life, now_s, self._rng.random())
+            if self._is_outdated(tls):  # at every poll, since the clock may have been set back
+                soon_unix_s = renew_soon_unix_s(life, self._clock.unix_s(), self._chance)
+                self._renew_unix_s = min(self._renew_unix_s, soon_unix_s)
             has_renewed = self._is_due(tls) and await self._renew(tls, life)
             if has_renewed:
                 continue
@@ -124,9 +123,8 @@ class Renewal:
 
     def _is_due(self, tls: Tls) -> bool:
         """Return whether to ask for a new one; the operator's own authority is never asked."""
-        clock = self._clock
-        is_old = clock.unix_s() >= self._renew_unix_s or clock.boottime_s() >= self._hurried_at_s
-        return bool(tls.server_name) and is_old and clock.monotonic_s() >= self._again_at_s
+        is_old = self._clock.unix_s() >= self._renew_unix_s
+        return bool(tls.server_name) and is_old and self._clock.monotonic_s() >= self._again_at_s
 
     def _is_outdated(self, tls: Tls) -> bool:
         """Return whether the cluster's authorities have changed since the certificate was made."""

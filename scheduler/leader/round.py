@@ -286,8 +286,8 @@ class Rounds:
         """Return the plan, made in the worker thread."""
         if self._tasks is not None:
             self._streams.observations.traffic.learn(self._tasks.task)
+        now_unix_s = self._streams.read_clock()
         observed = self._streams.observations.observed()
-        now_unix_s = self._clock.unix_s()
         is_full = self._clock.monotonic_s() >= self._full_at_s
         wake_at_unix_s = self._wake_at_unix_s
         is_time = wake_at_unix_s is not None and now_unix_s >= wake_at_unix_s
