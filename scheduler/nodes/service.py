@@ -590,7 +590,8 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
 def _host_of(context: Any) -> str:
     """Return the IP address that a call comes from; gRPC writes "ipv4:HOST:PORT"."""
-    return unquote(context.peer()).partition(":")[2].rpartition(":")[0].strip("[]")
+    peer = context.peer() if hasattr(context, "peer") else ""  # streams in memory have none
+    return unquote(peer).partition(":")[2].rpartition(":")[0].strip("[]")
 
 
 def _receive(streams: NodeStreams, link: Link, request: Any) -> None:
