@@ -10,10 +10,8 @@ from pathlib import Path
 from typing import TextIO
 
 from dray.clock import SystemClock
-from dray.etcd_folders import OWN_FOLDER
-from dray.superseded import read_superseded
-from dray.node.clones import COPY_HINT, copy_problem, read_host
 from dray.errors import DrayError, FailedPrecondition
+from dray.etcd_folders import OWN_FOLDER
 from dray.machine.restart_settings import (
     has_engine_settings,
     is_forwarding_kept,
@@ -21,6 +19,7 @@ from dray.machine.restart_settings import (
 )
 from dray.node.agent.disk.data_folder import Disk
 from dray.node.certificate.doctor import certificate_problems
+from dray.node.clones import COPY_HINT, copy_problem, read_host
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.observed import Observed, strays
 from dray.node.network.core.plan import Plan, Step, StepKind, docker_network, plan
@@ -35,6 +34,7 @@ from dray.node.network.linux import kernel
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.peer_paths import reduced_mtus
 from dray.node.settings import NodeSettings
+from dray.superseded import read_superseded
 
 __all__ = ["Examination", "diagnose", "examine", "report", "shell_command"]
 

@@ -1,6 +1,6 @@
 """Puts the node daemon together and runs its loops.
 
-    disk ─▶ identity, life ─▶ (a new node joins) ─▶ clone check ─▶ parts ─▶ loops under the supervisor
+    disk ─▶ identity, life ─▶ (a new node joins) ─▶ clone check ─▶ parts ─▶ supervised loops
 
 The supervisor restarts a loop that fails; no other loop depends on the state that is lost then.
 """
@@ -22,8 +22,6 @@ from dray.addresses import HostPort
 from dray.clock import Clock, SystemClock, sleep_in_step
 from dray.errors import DrayError, FailedPrecondition
 from dray.etcd_folders import OWN_FOLDER
-from dray.node.agent.session.identity_check import ask_for_original
-from dray.node.clones import COPY_HINT, CloneCheck, Host, copy_problem
 from dray.log import Logger
 from dray.metrics_server import MetricsServer
 from dray.model import (
@@ -44,6 +42,7 @@ from dray.node.agent.core.task import TaskState
 from dray.node.agent.disk.data_folder import Disk
 from dray.node.agent.disk.disk_format import Identity, NodeConfig
 from dray.node.agent.faults import Faults
+from dray.node.agent.session.identity_check import ask_for_original
 from dray.node.agent.session.relays import RelayParts, Relays
 from dray.node.agent.session.reports import Reports
 from dray.node.agent.session.stream import Session, SessionParts, SessionSettings
@@ -53,6 +52,7 @@ from dray.node.agent.tasks.docker_sockets import DockerSockets
 from dray.node.certificate.contact import SchedulerContact
 from dray.node.certificate.files import Certificate
 from dray.node.certificate.renewal import Renewal
+from dray.node.clones import COPY_HINT, CloneCheck, Host, copy_problem
 from dray.node.debounce import DebouncedViews
 from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.resolv_conf import DNS_PORT, container_resolv_conf

@@ -171,7 +171,8 @@ async def wait_for_address(address: str, clock: Clock, log: Logger) -> None:
     """
     if not await asyncio.to_thread(is_local_address, address):
         log.error(
-            f"this host does not have the manager's address {address}, so its scheduler waits",
+            "this host does not have the manager's address, so its scheduler waits",
+            address=address,
             hint="if the address has changed: `dray readdress`; on a copy of a disk: `dray leave`",
         )
     while not await asyncio.to_thread(is_local_address, address):

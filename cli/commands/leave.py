@@ -101,7 +101,14 @@ class _Machine:
     """This machine with everything that takes it out of its cluster."""
 
     def __init__(
-        self, context: Context, layout: Layout, cleanup: Any, former: Any, given: argparse.Namespace, *, is_copy: bool = False
+        self,
+        context: Context,
+        layout: Layout,
+        cleanup: Any,
+        former: Any,
+        given: argparse.Namespace,
+        *,
+        is_copy: bool = False,
     ) -> None:
         from dray.cli.machine.removal import kept_folder
         from dray.cli.machine.store.departure import own_server

@@ -1,7 +1,8 @@
 """Gives this machine its new address in its cluster, while its containers go on.
 
-`Readdressing.run` is `dray readdress`, and `recover_quorum` is `dray recover-quorum`. The machine keeps its identity as a node. Each step finds
-what an earlier try has done, so the command may be repeated after any failure.
+`Readdressing.run` is `dray readdress`, and `recover_quorum` is `dray recover-quorum`. The machine
+keeps its identity as a node. Each step finds what an earlier try has done, so the command may be
+repeated after any failure.
 """
 
 from __future__ import annotations
@@ -16,13 +17,13 @@ from typing import Any, Final
 from dray.addresses import HostPort
 from dray.cli.access.contact import Met, meet
 from dray.cli.daemons import load_part
-from dray.cli.machine.core.proc import local_addresses
 from dray.cli.machine.copies import take_over
-from dray.cli.machine.store.settings import known_as
+from dray.cli.machine.core.proc import local_addresses
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.settings_files import unit_variables
 from dray.cli.machine.steps import Place, Steps
 from dray.cli.machine.store.address import move_store
+from dray.cli.machine.store.settings import known_as
 from dray.cli.machine.supervision.services import Services
 from dray.client import Client, ClientLimits
 from dray.errors import DrayError, FailedPrecondition

@@ -28,8 +28,8 @@ from dray.cli.machine.store.members import (
 )
 from dray.cli.machine.store.settings import LOOPBACK, client_url, known_as, store_settings
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound, Unavailable
-from dray.superseded import read_superseded
 from dray.ports import PEER_PORT, STORE_PORT
+from dray.superseded import read_superseded
 
 __all__ = ["move_store"]
 

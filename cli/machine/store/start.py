@@ -8,17 +8,17 @@ from __future__ import annotations
 import os
 import sys
 import time
-from typing import Final
 from pathlib import Path
+from typing import Final
 
 from dray.access.lineage import Started
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.store.certificate import renew_store_certificate
 from dray.cli.machine.store.settings import known_as, store_command
-from dray.local_addresses import is_local_address
-from dray.superseded import read_superseded
 from dray.clock import SystemClock
 from dray.errors import DrayError
+from dray.local_addresses import is_local_address
+from dray.superseded import read_superseded
 
 __all__ = ["main"]
 

@@ -15,7 +15,6 @@ import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
-from dray.superseded import read_superseded
 from typing import Any, Final, TypeVar
 
 import grpc
@@ -73,6 +72,7 @@ from dray.node_messages import (
     Welcome,
 )
 from dray.retry import Backoff
+from dray.superseded import read_superseded
 from dray.tls import client_channel
 
 __all__ = ["GOODBYE_WAIT_S", "Session", "SessionParts", "SessionSettings"]
