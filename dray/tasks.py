@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from dray.clock import Clock
-from dray.errors import DrayError, InternalError
+from dray.errors import DrayError, InternalError, Unavailable
 from dray.log import Logger, bound
 from dray.retry import Backoff
 
@@ -34,6 +34,7 @@ __all__ = [
     "STOP_GRACE_S",
     "LoopStatus",
     "Supervisor",
+    "fail_if_abandoned",
     "first_of",
     "run_until_signal",
 ]
@@ -152,7 +153,8 @@ class Supervisor:
         )
         last_error = loop.status.last_error
         try:
-            await loop.run()
+            with fail_if_abandoned():
+                await loop.run()
         except Exception as error:  # broad on purpose: nowhere else in a daemon
             last_error = str(error) or type(error).__name__
             if self._clock.monotonic_s() - start_s >= HEALTHY_AFTER_S:
@@ -189,6 +191,25 @@ def _first(errors: BaseExceptionGroup[BaseException]) -> BaseException:
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error
+
+
+@contextlib.contextmanager
+def fail_if_abandoned() -> Iterator[None]:
+    """Turn the cancellation of an awaited call into an error, unless this task was cancelled.
+
+    Closing a gRPC channel raises `CancelledError` in every caller. A task that ends with it looks
+    as if it had been told to stop: no task group reports that, and nothing restarts it.
+
+    Raises:
+        Unavailable: The call was cancelled; retryable.
+    """
+    try:
+        yield
+    except asyncio.CancelledError as error:
+        task = asyncio.current_task()
+        if task is None or task.cancelling():
+            raise
+        raise Unavailable("the connection was closed during a call") from error
 
 
 async def first_of(*waits: Awaitable[Any]) -> dict[int, Any]:

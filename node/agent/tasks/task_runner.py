@@ -27,6 +27,7 @@ from dray.node.agent.core.task import (
 from dray.node.agent.tasks.task_steps import Steps
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.interface import PullProgress, Refusal, Refused
+from dray.tasks import fail_if_abandoned
 
 __all__ = ["TaskContext", "TaskRunner"]
 
@@ -107,9 +108,10 @@ class TaskRunner:
     async def _carry_out(self, now: Command, state: TaskState) -> Event | None:
         """Carry out a command and return the resulting event; None: `wake` interrupted it."""
         try:
-            if now.kind in _INTERRUPTIBLE:
-                return await self._interruptible(now, state)
-            return await self._timed(now, state)
+            with fail_if_abandoned():  # the leader may change while a secret is fetched
+                if now.kind in _INTERRUPTIBLE:
+                    return await self._interruptible(now, state)
+                return await self._timed(now, state)
         except InternalError:
             raise
         except DrayError as error:

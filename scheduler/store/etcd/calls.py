@@ -420,9 +420,10 @@ class Endpoints:
                 raise NotDone(f"{endpoint.address}: the log-in has expired") from err
             raise failure_of(err, endpoint.address) from err
         except asyncio.CancelledError as err:
-            if self.is_closed and not is_task_cancelled():
-                raise Lost(f"{endpoint.address}: the store was closed") from err
-            raise
+            if is_task_cancelled():
+                raise
+            # The store was closed, or this server was removed from the cluster.
+            raise Lost(f"{endpoint.address}: the connection was closed") from err
 
     async def log_in(self, endpoint: Endpoint, left_s: float, *, afresh: bool = False) -> None:
         """Get a token for the calls that follow, if there is a user and no token yet.

@@ -282,3 +282,13 @@ async def test_the_first_of_several_wins_and_the_others_have_ended() -> None:
         async with asyncio.timeout(0):
             await first_of(never())
     assert len(ended) == 3
+
+
+async def test_a_loop_whose_call_is_cancelled_is_restarted(supervisor, clock):
+    """A closed gRPC channel cancels its callers; only a cancellation of the loop itself ends it."""
+    loop = _Loop(asyncio.CancelledError())
+    supervisor.add("caller", loop.run)
+    task = asyncio.create_task(supervisor.run())
+    await clock.advance(1.0)
+    assert len(loop.started_at_s) == 2
+    await _stop(task)

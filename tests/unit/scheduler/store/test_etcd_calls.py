@@ -76,3 +76,24 @@ def test_without_any_server_a_call_fails_soon(monkeypatch: pytest.MonkeyPatch) -
     """After `away_s`, and nothing was changed."""
     with pytest.raises(Unavailable):
         called_after_s(monkeypatch, OFF, OFF, OFF)
+
+
+def test_a_read_survives_the_removal_of_its_server(monkeypatch):
+    """Closing a gRPC channel cancels its calls: the caller retries at another server."""
+    monkeypatch.setattr(Endpoints, "_endpoint", lambda _, at: Machine(at, 0.0))
+    asked = []
+
+    async def attempt(endpoint, _):
+        asked.append(endpoint.address)
+        if len(asked) == 1:
+            raise asyncio.CancelledError
+        return "value"
+
+    async def main(_):
+        addresses = [HostPort("10.0.0.1", port) for port in (1, 2)]
+        rng, log = random.Random(1), get_logger(__name__)
+        endpoints = Endpoints(addresses, None, insecure=True, rng=rng, limits=EtcdLimits(), log=log)
+        return await endpoints.call(attempt, what="a read", effect=Effect.NONE)
+
+    assert run_virtual(main) == "value"
+    assert len(set(asked)) == 2
