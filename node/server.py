@@ -11,7 +11,7 @@ import asyncio
 import math
 import random
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -43,12 +43,14 @@ from dray.node.agent.disk.data_folder import Disk
 from dray.node.agent.disk.disk_format import Identity, NodeConfig
 from dray.node.agent.faults import Faults
 from dray.node.agent.session.identity_check import ask_for_original
+from dray.node.agent.session.image_copy import peer_image
 from dray.node.agent.session.relays import RelayParts, Relays
 from dray.node.agent.session.reports import Reports
 from dray.node.agent.session.stream import Session, SessionParts, SessionSettings
 from dray.node.agent.standalone import NoDiscovery, PlainNetwork
 from dray.node.agent.tasks.contents import Content, ContentFiles, ContentSource
 from dray.node.agent.tasks.docker_sockets import DockerSockets
+from dray.node.agent.tasks.images import PeerImage
 from dray.node.certificate.contact import SchedulerContact
 from dray.node.certificate.files import Certificate
 from dray.node.certificate.renewal import Renewal
@@ -76,6 +78,7 @@ from dray.node.resources.engine_news import tell_engine
 from dray.node.resources.gpus import NvidiaGpus
 from dray.node.resources.monitor import MachineMonitor
 from dray.node.runtime.docker.adapter import DockerRuntime
+from dray.node.runtime.docker.logins import read_own_login
 from dray.node.runtime.interface import Runtime
 from dray.ports import PEER_PORT, STORE_PORT
 from dray.tasks import STOP_GRACE_S, Supervisor, first_of
@@ -135,7 +138,8 @@ class Server:
         identity = await asyncio.to_thread(disk.open, ids.new, clock.unix_s())
         files = settings.tls_files
         certificate = await asyncio.to_thread(Certificate, files) if files is not None else None
-        runtime = DockerRuntime(Path(settings.docker_host.removeprefix("unix://")))
+        socket_path = Path(settings.docker_host.removeprefix("unix://"))
+        runtime = DockerRuntime(socket_path, own_login=read_own_login)
         base = _Base(
             disk,
             runtime,
@@ -270,7 +274,9 @@ class _Node:
             log=base.log,
             staying=Staying(settings.run_dir / "names", BRIDGE_PORTS),
         )
-        self._agent = _agent(settings, base, identity, self._network, self._gossip, self)
+        self._agent = _agent(
+            settings, base, identity, self._network, self._gossip, self, self._peer_image
+        )
         self._machine = _machine(
             settings, base, lambda: self._agent.container_ids, lambda: self._agent.tasks.states
         )
@@ -367,6 +373,10 @@ class _Node:
     async def fetch(self, project: str, ref: ContentRef) -> Content:
         """Fetch content from the leader."""
         return await self._session.fetch(project, ref)
+
+    def _peer_image(self, task_id: TaskId) -> AsyncGenerator[bytes, None]:
+        certificate = self._base.session.certificate
+        return peer_image(self._session, certificate, task_id, insecure=self._settings.insecure)
 
     # ---- running ---------------------------------------------------------------------------------
 
@@ -531,6 +541,7 @@ def _agent(
     network: NodeNetwork,
     discovery: Discovery,
     source: ContentSource,
+    peer: PeerImage | None = None,
 ) -> Agent:
     contents = ContentFiles(
         source,
@@ -548,6 +559,7 @@ def _agent(
         base.log,
         docker_sockets=DockerSockets(engine, settings.run_dir),
         guard=Guard(settings.run_dir / "singletons"),
+        peer_image=peer,
     )
     return Agent(
         AgentSettings(identity.node_id, settings.name, settings.advertise, settings.restart_wait_s),

@@ -58,6 +58,7 @@ from dray.node.agent.sleeping import Sleeping
 from dray.node.agent.tasks.contents import ContentFiles
 from dray.node.agent.tasks.docker_sockets import DockerSockets
 from dray.node.agent.tasks.engine_outage import EngineOutage
+from dray.node.agent.tasks.images import PeerImage
 from dray.node.agent.tasks.platforms import Platforms, read_emulated
 from dray.node.agent.tasks.task_runner import TaskRunner
 from dray.node.agent.tasks.task_steps import Steps
@@ -123,6 +124,8 @@ class AgentParts:
     docker_sockets: DockerSockets | None = None
     """None: containers get the engine's own."""
     guard: SingletonGuard = field(default_factory=NoGuard)
+    peer_image: PeerImage | None = None
+    """None: no image is copied from other nodes."""
 
 
 class Agent:
@@ -154,6 +157,7 @@ class Agent:
             Platforms(parts.runtime, parts.emulated),
             parts.docker_sockets,
             self._keep_output,
+            parts.peer_image,
         )
         self.singletons = Singletons(self.tasks, parts.guard, self.work, parts.clock, parts.log)
         self._outage = EngineOutage(self.tasks, parts.runtime, parts.clock, self._wake)
