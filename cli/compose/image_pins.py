@@ -148,11 +148,11 @@ class _Cluster:
         """Return the evidence for each service."""
         listed = (await self._client.list_nodes()).nodes
         ready = [node.record.name for node in listed if node.condition is NodeCondition.READY]
-        unpinned = [
-            service.name
+        unpinned = {
+            service.name: _reference(service)
             for service in services
             if service.name in stored and stored[service.name].image_pin is None
-        ]
+        }
         running = await self._running_images(unpinned)
         asked: dict[str, set[ImageLookup]] = {node: set() for node in ready[:NODES_MAX]}
         for lookups in asked.values():
@@ -177,15 +177,20 @@ class _Cluster:
             name: dataclasses.replace(found, registry=registry) for name, found in evidence.items()
         }
 
-    async def _running_images(self, services: Sequence[str]) -> dict[str, dict[str, str]]:
-        """Return the ids of the images that services run, each with one node; "" is unknown."""
+    async def _running_images(self, services: Mapping[str, str]) -> dict[str, dict[str, str]]:
+        """Return the ids of the images that services run, each with one node; "" is unknown.
+
+        Args:
+            services: The reference of each service; tasks of an older one do not count.
+        """
         if not services:
             return {}
         named = sorted(services) if len(services) <= NAMED_MAX else ()
         images: dict[str, dict[str, str]] = {}
         for task in (await self._client.list_tasks(self._project, named)).tasks:
             image_id = task.observed.image_digest if task.observed else ""
-            if not task.is_stopping and (image_id or task.state in _HAS_IMAGE):
+            is_current = not task.is_stopping and task.image == services.get(task.slot.service)
+            if is_current and (image_id or task.state in _HAS_IMAGE):
                 images.setdefault(task.slot.service, {}).setdefault(image_id, task.node_name)
         return images
 

@@ -173,4 +173,6 @@ def _with_name(image: ImageOptions, refused: Refused) -> Refused:
         text = f"{image.reference} was built by `dray up`, and is not on this node"
         return replace(refused, message=f"{text}: run `dray up` again")
     prefix = "" if image.reference in refused.message else f"image {image.reference}: "
-    return replace(refused, message=short_digests(prefix + refused.message))
+    is_gone = refused.refusal is Refusal.IMAGE_NOT_FOUND and "@" in image.reference
+    hint = "; if its tag has moved, run `dray up --pull`" if is_gone else ""
+    return replace(refused, message=short_digests(prefix + refused.message + hint))

@@ -39,6 +39,7 @@ class Cluster:
         self.registry = {TAG: NEW, f"{TAG}@{OLD}": OLD, f"{TAG}@{NEW}": NEW}
         self.tagged: dict[str, ImageInfo] = {}
         self.running: dict[str, ImageInfo] = {}
+        self.running_reference = TAG
         self.errors: dict[str, Exception] = {}
         self.queries: list[ImageQuery] = []
         self.warnings: list[str] = []
@@ -75,6 +76,7 @@ class Cluster:
                 a_slot(1),
                 SlotState.RUNNING,
                 node_name=node,
+                image=self.running_reference,
                 observed=SimpleNamespace(image_digest=image.image_id),
             )
             for node, image in self.running.items()
@@ -152,6 +154,13 @@ async def test_a_service_of_an_older_release_is_pinned_to_what_it_runs(policy) -
     assert pin == ImagePin(OLD, NOW_S, is_adopted=True)
     assert web(pin=pin).keeps_tasks_of(web())
     assert not web(pin=await cluster.up(pull="always")).keeps_tasks_of(web())
+
+
+async def test_tasks_of_an_older_tag_do_not_decide_the_pin() -> None:
+    """After a failed update they still run, and the new tag must not get their digest."""
+    cluster = Cluster(web())
+    cluster.running, cluster.running_reference = {"n1": PULLED_OLD}, "example.com/app:old"
+    assert (await cluster.up()).digest == NEW
 
 
 async def test_a_stopped_service_is_pinned_to_what_its_nodes_have() -> None:
