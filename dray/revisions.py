@@ -16,6 +16,9 @@ def restored(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
     The restart counter only grows, or no task would be replaced. `volume_loss: accept` does not
     come back: whoever removed it does not want to lose data any more.
     """
+    is_same_tag = older.task.container.image == newest.task.container.image
+    if older.image_pin is None and is_same_tag and older.has_pin_of(newest):
+        older = replace(older, image_pin=newest.image_pin)  # it ran that image before it was pinned
     extensions = older.dray
     if newest.dray.volume_loss is not VolumeLoss.ACCEPT:
         extensions = replace(extensions, volume_loss=newest.dray.volume_loss)

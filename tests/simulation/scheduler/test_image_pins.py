@@ -8,6 +8,7 @@ import pytest
 
 from dray.errors import InvalidRequest
 from dray.model import ImagePin, JobRun, ProjectSpec, ServiceKey
+from dray.revisions import restored
 from dray.scheduler.nodes.core.assignment_push import assignment_push
 from dray.scheduler.planning.jobs.runs import run_of
 from tests.builders import a_record, a_service
@@ -58,3 +59,13 @@ def test_a_run_has_the_pin_of_its_job() -> None:
     job = a_record(replace(a_service(image="app:1"), image_pin=ImagePin(OLD)))
     run = run_of(job, JobRun("web", 1), 0.0)
     assert run.spec_entry.template.container.image.reference == f"app:1@{OLD}"
+
+
+def test_a_revert_returns_to_the_pinned_image() -> None:
+    """A revision that only got its pin later is no other release, and does not lose it."""
+    unpinned = a_service(image="app:1")
+    adopted = replace(unpinned, image_pin=ImagePin(OLD, is_adopted=True))
+    moved = replace(unpinned, image_pin=ImagePin(NEW))
+    assert restored(unpinned, adopted) == adopted
+    assert restored(adopted, moved) == adopted
+    assert not restored(adopted, moved).keeps_tasks_of(moved)
