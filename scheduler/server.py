@@ -96,6 +96,10 @@ __all__ = ["Server"]
 NODE_SERVICE_NAME: Final = "dray.api.v1.NodeService"
 STOP_GRACE_S: Final = 2.0  # for calls that are being answered when the scheduler stops
 STORE_AGAIN_S: Final = 1.0
+_NO_STORE: Final = (
+    "start the other managers; if the cluster was recovered without this one: `dray readdress "
+    "ADDRESS`; if they are lost for good: `dray recover-quorum`"
+)
 NEWS_EVERY_S: Final = 1.0  # how often the API's view of nodes is refreshed in any case
 # Of the election's own client: a renewal must have failed twice before the lease is in danger.
 ELECTION_CALL_S: Final = 0.4  # of the lease's time
@@ -262,7 +266,7 @@ class Server:
             except DrayError as error:
                 if not error.retryable:
                     raise
-                self._log.warning("the store does not answer", error=str(error))
+                self._log.warning("the store does not answer", error=str(error), hint=_NO_STORE)
                 await self._clock.sleep(STORE_AGAIN_S)
         if item is None:
             return None

@@ -14,6 +14,7 @@ from dray.cli.machine.store.members import remove_member
 from dray.cli.machine.store.settings import client_url, known_as
 from dray.errors import DrayError, FailedPrecondition
 from dray.ports import STORE_PORT
+from dray.superseded import read_superseded
 from dray.tls import Tls
 
 __all__ = ["OwnServer", "own_server"]
@@ -90,7 +91,7 @@ class OwnServer:
 
 
 def own_server(layout: Layout, managers: Iterable[str]) -> OwnServer | None:
-    """Return this machine's etcd; None: dray runs none here. Blocks.
+    """Return this machine's etcd; None: dray runs none here for the cluster. Blocks.
 
     Args:
         layout: The machine's paths.
@@ -101,6 +102,8 @@ def own_server(layout: Layout, managers: Iterable[str]) -> OwnServer | None:
     """
     file = layout.store_settings
     if not file.exists() or not layout.store_identity.cert.exists():  # or it has left already
+        return None
+    if read_superseded(layout.store_data):  # a member with its name is another host's
         return None
     name, address = known_as(layout)
     if not name:

@@ -14,6 +14,7 @@ from dray.cli.exit_status import ExitCode
 from dray.cli.machine import copies
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.readdressing import Readdressing
+from dray.cli.machine.store.departure import own_server
 from dray.cli.machine.supervision.services import Unattended
 from dray.errors import FailedPrecondition
 from dray.model import ClusterRecord, Epoch, NodeRecord
@@ -22,6 +23,7 @@ from dray.node.agent.disk.disk_format import NodeConfig
 from dray.node.agent.session import identity_check
 from dray.node.clones import Host, read_host, write_host
 from dray.ports import STORE_PORT
+from dray.superseded import mark_superseded
 from dray.views import EtcdStatus, GetStatusResponse, LeaderStatus
 from tests.builders import CLUSTER_ID, an_id, node_id
 
@@ -80,3 +82,13 @@ def test_a_copy_takes_over_only_when_the_original_is_gone(monkeypatch, tmp_path)
         asyncio.run(copies.take_over(layout, ()))
     asyncio.run(copies.take_over(layout, ()))
     assert not read_host(layout.node_data).original
+
+
+def test_a_superseded_manager_removes_no_member_when_it_leaves(tmp_path):
+    """Its successor may have its name."""
+    layout = Layout(tmp_path)
+    for path in (layout.store_settings, layout.store_identity.cert, layout.store_data / "member"):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()
+    mark_superseded(layout.store_data, HostPort(ORIGINAL, 7400))
+    assert own_server(layout, [ORIGINAL]) is None
