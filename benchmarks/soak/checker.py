@@ -69,7 +69,7 @@ def check_coverage(timeline: Timeline, run: Run) -> Iterator[Violation]:
 _CHECKS: Final = (
     *(promises.check_writes, promises.check_singleton, promises.check_connections),
     *(promises.check_stops, claims.check_reports, claims.check_exit_codes, claims.check_reverts),
-    *(check_recovery, check_coverage),
+    *(promises.check_repairs, promises.check_migrations, check_recovery, check_coverage),
 )
 
 

@@ -158,21 +158,25 @@ class Cluster:
         for host in self.hosts:
             self.start_daemons(host)
         first, *others = self.hosts
-        with ThreadPoolExecutor(len(self.hosts) + 1) as pool:
-            loading = [pool.submit(host.load_images, infrastructure) for host in others]
-            loading.append(pool.submit(self._push, infrastructure, application))
+        with ThreadPoolExecutor(len(self.hosts) + WORKERS) as pool:
+            steps = [pool.submit(host.load_images, infrastructure) for host in others]
+            steps.append(pool.submit(self._push, infrastructure, application))
             config = {"XDG_CONFIG_HOME": self._environment["XDG_CONFIG_HOME"]}
             output = self.require(
                 "init", "--advertise", first.address, on=first, environment=config
             )
             worker_token, manager_token = TOKEN.findall(output)
-            for host in others:
-                role = ["--manager"] if host in self.managers else []
-                token = {"DRAY_TOKEN": manager_token if role else worker_token}
-                flags = ("--advertise", host.address, *role)
-                self.require("join", first.address, *flags, on=host, environment=token)
-            for future in loading:
+            steps += [pool.submit(self._join, host, worker_token) for host in self.hosts[MANAGERS:]]
+            for host in self.managers[1:]:  # etcd admits one member at a time
+                self._join(host, manager_token, "--manager")
+            for future in steps:
                 future.result()
+        # A context learns of the other managers when it is renewed, by itself only after a day.
+        self.require("context", "renew")
+
+    def _join(self, host: Host, token: str, *flags: str) -> None:
+        arguments = ("join", self.hosts[0].address, "--advertise", host.address, *flags)
+        self.require(*arguments, on=host, environment={"DRAY_TOKEN": token})
 
     def _push(self, infrastructure: Path, application: Path) -> None:
         """Leave the application in the registry alone, so that nodes need the login."""

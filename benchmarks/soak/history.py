@@ -80,6 +80,7 @@ class Command:
         replicas: How many containers of that service must serve afterwards.
         release: The release that all of them must run; "" for any good one.
         replaces: All of them must be new.
+        is_blocked: A failed migration must keep it from starting any task of that service.
         may_fail: A failure is a correct result even without a fault.
     """
 
@@ -94,6 +95,7 @@ class Command:
     release: str = ""
     replaces: bool = False
     may_fail: bool = False
+    is_blocked: bool = False
 
 
 @dataclass(frozen=True, slots=True)

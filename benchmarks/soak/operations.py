@@ -31,6 +31,14 @@ _VOLUMES: Final = {"db": "pgdata", "redis": "redisdata"}
 _METRICS_PORTS: Final = {"scheduler": 7402, "node": 7403}
 # What cannot run beside a successor, and so stops when its node is drained.
 _STOPPED_BY_DRAIN: Final = (*STATEFUL, SINGLETON, PROXY)
+_DEFECTS: Final = (
+    "crash",
+    "unhealthy",
+    "missing_image",
+    "migration",
+    "migration_and_secret",
+    "crash_loop",
+)
 _CLOCK_JUMPS_S: Final = (-3600, -90, 90, 3600, 70 * 86_400)
 
 
@@ -135,12 +143,16 @@ class Operator:
         """Deploy a release of `web` that cannot run."""
         release = f"{BAD_RELEASE}-{next(self._numbers)}"
         overrides = {
-            "missing_image": {"WEB_TAG": release},
-            "migration": {"MIGRATE_DEFECT": "crash"},
-        }.get(defect, {"WEB_DEFECT": defect})
+            "missing_image": {"WEB_RELEASE": release, "WEB_TAG": release},
+            "migration": {"WEB_RELEASE": release, "MIGRATE_DEFECT": "crash"},
+            "migration_and_secret": {"MIGRATE_DEFECT": "crash"},
+        }.get(defect, {"WEB_RELEASE": release, "WEB_DEFECT": defect})
+        if defect == "migration_and_secret":
+            self._write_secret("api_key", release)
         action.fields["scales_to"] = int(self._variables["WEB_REPLICAS"])
-        self._write_variables(WEB_RELEASE=release, **overrides)
-        self._run(action, "up", "--timeout", "60s", service="web", release=release, may_fail=True)
+        self._write_variables(**overrides)
+        claims = {"service": "web", "release": release, "is_blocked": "MIGRATE_DEFECT" in overrides}
+        self._run(action, "up", "--timeout", "60s", may_fail=True, **claims)
 
     # --- the project ---
 
@@ -160,8 +172,7 @@ class Operator:
         self._up(action, service="db", replicas=1, release=self._variables["DB_RELEASE"])
 
     def _deploy_bad(self, action: Action) -> None:
-        defects = ("crash", "unhealthy", "missing_image", "migration", "crash_loop")
-        defect = action.fields["detail"] = action.rng.choice(defects)
+        defect = action.fields["detail"] = action.rng.choice(_DEFECTS)
         if defect == "crash_loop":  # it runs long enough for `up` to succeed
             release = f"{BAD_RELEASE}-{next(self._numbers)}"
             action.fields["scales_to"] = int(self._variables["WEB_REPLICAS"])
@@ -302,11 +313,11 @@ class Operator:
 
     def _power_cut(self, action: Action) -> None:
         with self._target(action) as host, self._powered_off(host):
-            self._cluster.sleep(action.rng.uniform(2, 30))
+            self._cluster.sleep(action.rng.uniform(2, 60))
 
     def _hang_engine(self, action: Action) -> None:
         """Freeze dockerd; half of the time a replica of `web` crashes meanwhile."""
-        duration_s, crashes = action.rng.uniform(10, 40), action.rng.random() < 0.5
+        duration_s, crashes = action.rng.uniform(10, 60), action.rng.random() < 0.5
         with self._target(action) as host:
             engine = host.engine_pid()
             assert engine is not None

@@ -7,14 +7,16 @@ import math
 from collections.abc import Iterator
 from typing import Final
 
-from benchmarks.soak.history import Failure, Kind, Operation, Read, Run, Write, to_ranges
+from benchmarks.soak.history import Command, Failure, Kind, Operation, Read, Run, Write, to_ranges
 from benchmarks.soak.plan import PROJECT_KINDS
 from benchmarks.soak.timeline import (
     OUTAGES,
     PROXY,
     RECOVERY_S,
+    REPLICAS,
     REPORT_DELAY_S,
     SINGLETON,
+    STATEFUL,
     Container,
     Timeline,
     Violation,
@@ -23,6 +25,8 @@ from benchmarks.soak.timeline import (
 EVENT_DELAY_S: Final = 2.0  # an engine logs a signal after it has sent it
 # A grant survives 8 s without its daemon, less the second between renewals and one to reconnect.
 GRANT_SURVIVES_S: Final = 6.0
+REPAIR_S: Final = 45.0  # to detect a loss, pull the image, start, and pass a health check
+_JOBS: Final = ("migrate", "backup")
 
 
 def check_writes(timeline: Timeline, _: Run) -> Iterator[Violation]:
@@ -117,9 +121,6 @@ def check_stops(timeline: Timeline, run: Run) -> Iterator[Violation]:
         yield Violation("needless-stop", at, f"healthy {container} {verb} without a successor")
 
 
-_JOBS: Final = ("migrate", "backup")
-
-
 def _was_requested(timeline: Timeline, container: Container, others_serving: int) -> bool:
     start = container.start
     for operation in timeline.all(Operation):
@@ -146,11 +147,58 @@ def _could_lose_grant(timeline: Timeline, run: Run, container: Container) -> boo
     host, at = container.start.host, container.stopped
     since = at - RECOVERY_S
     restarts = timeline.operations([Kind.RESTART_DAEMON], since, at, [host])
-    absences = (*OUTAGES, Kind.REPLACE_MANAGER, Kind.RESTART_DAEMON)
-    absent_managers = {each.host for each in timeline.operations(absences, since, at, run.managers)}
     return bool(
         timeline.operations(OUTAGES, since, at, [host])
         or timeline.operations([Kind.JUMP_CLOCK], since, at, [host, *run.managers])
         or any(restart.end - restart.start > GRANT_SURVIVES_S for restart in restarts)
-        or len(absent_managers) > len(run.managers) // 2
+        or _could_lose_quorum(timeline, run, since, at)
     )
+
+
+def _could_lose_quorum(timeline: Timeline, run: Run, start: float, end: float) -> bool:
+    absences = (*OUTAGES, Kind.REPLACE_MANAGER, Kind.RESTART_DAEMON)
+    absent = {absence.host for absence in timeline.operations(absences, start, end, run.managers)}
+    return len(absent) > len(run.managers) // 2
+
+
+def check_repairs(timeline: Timeline, run: Run) -> Iterator[Violation]:
+    """A lost replica without data is replaced soon, even while its node stays away or hangs."""
+    for service in ("nginx", "web", "worker"):
+        for container in timeline.containers_of(service):
+            start, end = container.stopped, container.stopped + REPAIR_S
+            if not run.start <= start <= end <= run.end or _is_repair_hindered(
+                timeline, run, start
+            ):
+                continue
+            moments = timeline.moments(service, start + EVENT_DELAY_S, end)
+            if all(len(timeline.serving(service, at)) < REPLICAS[service] for at in moments):
+                message = f"{service} lacks a replica {REPAIR_S:g} s after {container} stopped"
+                yield Violation("no-repair", end, message)
+
+
+def _is_repair_hindered(timeline: Timeline, run: Run, start: float) -> bool:
+    """Return whether a further fault, a lost quorum or a stopped dependency delays a repair."""
+    end = start + REPAIR_S
+    faults = timeline.operations((*OUTAGES, Kind.HANG_ENGINE), start, end)
+    return (
+        len(faults) > 1
+        or any(fault.start > start for fault in faults)
+        or bool(timeline.operations([Kind.JUMP_CLOCK], start, end))
+        or _could_lose_quorum(timeline, run, start, end)
+        or not all(timeline.always_served(service, start, end) for service in STATEFUL)
+    )
+
+
+def check_migrations(timeline: Timeline, _: Run) -> Iterator[Violation]:
+    """A service is not updated while the migration that it depends on fails."""
+    for command in timeline.all(Command):
+        if not command.is_blocked:
+            continue
+        # Tasks that move are new for another reason.
+        movers = (*OUTAGES, Kind.HANG_ENGINE, Kind.DRAIN, Kind.REPLACE_MANAGER)
+        may_move = timeline.operations(movers, command.start - RECOVERY_S, command.end)
+        for container in timeline.containers_of(command.service):
+            is_new = command.start <= container.start.at <= command.end
+            if container.start.release == command.release or (is_new and not may_move):
+                message = f"{container} started although the migration failed"
+                yield Violation("skipped-migration", container.start.at, message)

@@ -197,6 +197,18 @@ VIOLATIONS = {
         [Operation(Kind.POWER_CUT, 200, 210, "host4"), Exited(201, "billing.1@10", 200)],
         "no-recovery",
     ),
+    "a dead replica stays on a hung engine": (
+        [
+            Operation(Kind.HANG_ENGINE, 199, 259, "host1", victims=["web.1@10"]),
+            Exited(200, "web.1@10", 199.9),
+            *start(260, "web.1", "host1"),
+        ],
+        "no-repair",
+    ),
+    "a changed secret skips the migration": (
+        [*replace(205, "web.1", gap_s=-5), up(1, "bad-2", may_fail=True, is_blocked=True)],
+        "skipped-migration",
+    ),
     "a slot runs twice": (start(200, "web.1", "host3"), "no-recovery"),
 }
 EXCUSED = {
@@ -218,6 +230,7 @@ EXCUSED = {
         *stop(200, "web.3@150"),
     ],
     "reports that lag by less than 10 s": [*CRASH, ps(208), explain(208, "web", 2)],
+    "a failed migration that changes nothing": [up(1, "bad-2", may_fail=True, is_blocked=True)],
     "a failure during a fault": [BLIP, up(4)],
     "a bad release that is rolled back": [
         *BAD_START,
