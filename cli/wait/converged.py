@@ -86,8 +86,8 @@ class Standing:
 
 
 # What changes while a service stands as before: the port that a connection was tried from, as each
-# try has another one, and how much of an image has come.
-_PASSING: Final = re.compile(r":\d+->|: (\d+ of )?\d+ MB$")
+# try has another one, how much of an image has come, and whether a crashing container runs now.
+_PASSING: Final = re.compile(r":\d+->|: (\d+ of )?\d+ MB$|it keeps crashing: ")
 _COMPLETED: Final = DependencyCondition.COMPLETED
 _DONE: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
 
