@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -14,6 +16,7 @@ from dray.log import Logger
 from dray.model import FaultKind, NodeCapacity, NodeUsage, SlotKey, TaskUsage
 from dray.names import TaskId
 from dray.node.agent.faults import Faults
+from dray.node.network.linux.container_sockets import listening_ports
 from dray.node.resources.core.capacity import (
     MachineReading,
     capacity_of,
@@ -21,6 +24,7 @@ from dray.node.resources.core.capacity import (
     reserve_of,
     usage_of,
 )
+from dray.node.resources.core.port_schedule import PortSchedule
 from dray.node.resources.core.usage_history import RecentUsage, Used
 from dray.node.resources.gpus import GpuReading, GpuSource
 from dray.node.resources.proc_files import (
@@ -37,6 +41,8 @@ from dray.node.runtime.interface import EngineInfo, Runtime
 
 __all__ = ["LATE_S", "MEASURE_EVERY_S", "MachineMonitor"]
 
+PORTS_MAX: Final = 64  # listening ports reported of one task
+_HEADER_BYTES: Final = 78  # of a packet without data: Ethernet, IPv4, TCP with usual options
 MEASURE_EVERY_S: Final = 5.0
 ENGINE_EVERY_S: Final = 5.0
 PING_TIMEOUT_S: Final = 5.0  # a ping takes no lock of the engine: only a hung one is so slow
@@ -98,6 +104,9 @@ class MachineMonitor:
         self._usage = NodeUsage()
         self._groups: dict[str, ProcessGroup] = {}
         self._readings: dict[TaskId, tuple[str, TaskReading]] = {}
+        self._port_schedule = PortSchedule()
+        self._ports: dict[str, tuple[int, ...]] = {}  # by container
+        self._replied: set[str] = set()  # containers
         self._task_usages: tuple[TaskUsage, ...] = ()
 
     # ---- results ---------------------------------------------------------------------------------
@@ -160,6 +169,8 @@ class MachineMonitor:
         found = await asyncio.to_thread(
             lambda: {each: read_task(group, at_s) for each, (_, group) in known.items()}
         )
+        await self._measure_ports(at_s)
+        self._replied &= self._groups.keys()
         usages, readings = [], {}
         slots, used = self._slots(), dict[SlotKey, Used]()
         for task_id in sorted(found):
@@ -171,7 +182,15 @@ class MachineMonitor:
             readings[task_id] = (container_id, reading)
             is_same = before is not None and before[0] == container_id
             last = before[1] if is_same and before else None
-            usages.append(_task_usage(task_id, last, reading))
+            if last is not None and _has_replied(last, reading):
+                self._replied.add(container_id)
+            usage = replace(
+                _task_usage(task_id, last, reading),
+                listening_ports=self._ports.get(container_id, ()),
+                has_listening_ports=container_id in self._ports,
+                has_replied=container_id in self._replied,
+            )
+            usages.append(usage)
             if (slot := slots.get(task_id)) is not None:
                 now, other = _used(usages[-1], last, reading), used.get(slot)
                 used[slot] = now if other is None else now.with_(other)  # an update may run two
@@ -179,6 +198,14 @@ class MachineMonitor:
         self._task_usages = tuple(usages)
         machine = Used(self._usage.cpu_millis, self._usage.memory_bytes)
         self.recent.note(at_s, machine, used)
+
+    async def _measure_ports(self, now_s: float) -> None:
+        """Read the listening ports of the containers that are due."""
+        due = self._port_schedule.take_due(self._groups, now_s)
+        self._ports = {name: ports for name, ports in self._ports.items() if name in self._groups}
+        if due:
+            pids = {name: self._groups[name].pid for name in due}
+            self._ports |= await asyncio.to_thread(_read_ports, pids)
 
     async def _find_group(self, container_id: str) -> ProcessGroup | None:
         try:
@@ -267,6 +294,25 @@ class MachineMonitor:
                 self._faults.tell("lateness", {FaultKind.DAEMON_LATE: text})
             elif now_s >= clear_at_s:
                 self._faults.tell("lateness", {})
+
+
+def _read_ports(pids: Mapping[str, int]) -> dict[str, tuple[int, ...]]:
+    """Return the listening ports of containers, without those that have just ended."""
+    ports = {}
+    for container_id, pid in pids.items():
+        with contextlib.suppress(Unavailable):
+            ports[container_id] = listening_ports(pid)[:PORTS_MAX]
+    return ports
+
+
+def _has_replied(before: TaskReading, now: TaskReading) -> bool:
+    """Return whether a container accepted a connection and sent more than packet headers.
+
+    The kernel accepts and acknowledges for a program that hangs, but sends no data for it.
+    """
+    headers_bytes = _HEADER_BYTES * (now.network_tx_packets - before.network_tx_packets)
+    has_sent_data = now.network_tx_bytes - before.network_tx_bytes > headers_bytes
+    return now.connections > before.connections and has_sent_data
 
 
 def _used(usage: TaskUsage, before: TaskReading | None, now: TaskReading) -> Used:

@@ -141,6 +141,7 @@ class TaskReading:
     block_read_bytes: int
     block_write_bytes: int
     connections: int = 0
+    network_tx_packets: int = 0
 
 
 def find_group(pid: int) -> ProcessGroup | None:
@@ -186,7 +187,7 @@ def read_task(group: ProcessGroup, at_s: float) -> TaskReading | None:
     except (OSError, ValueError):
         return None
     unused = _value(stat, b"inactive_file" if group.is_v2 else b"total_inactive_file")
-    received, sent = _network(group.pid)
+    received, sent, sent_packets = _network(group.pid)
     read, written = _block_io(group)
     return TaskReading(
         at_s,
@@ -198,6 +199,7 @@ def read_task(group: ProcessGroup, at_s: float) -> TaskReading | None:
         read,
         written,
         _connections(group.pid),
+        sent_packets,
     )
 
 
@@ -216,16 +218,17 @@ def _value(data: bytes, name: bytes) -> int:
     return int(data[start + len(name) :].split(b"\n", 1)[0]) if start >= 0 else 0
 
 
-def _network(pid: int) -> tuple[int, int]:
-    """Return the bytes received and sent in a process' network namespace, without loopback."""
-    received = sent = 0
+def _network(pid: int) -> tuple[int, int, int]:
+    """Return bytes received, bytes sent and packets sent in a process' namespace, without `lo`."""
+    received = sent = packets = 0
     for line in _small(Path(f"/proc/{pid}/net/dev")).splitlines()[2:]:
         name, _, numbers = line.partition(b":")
         columns = numbers.split()
-        if name.strip() != b"lo" and len(columns) >= 9:
+        if name.strip() != b"lo" and len(columns) >= 10:
             received += int(columns[0])
             sent += int(columns[8])
-    return received, sent
+            packets += int(columns[9])
+    return received, sent, packets
 
 
 def _connections(pid: int) -> int:

@@ -39,7 +39,12 @@ STREAMS_H: Final = 24  # how long a WebSocket outlives the routes that it came b
 SHARED_FROM: Final = 100  # routes without options, on one port
 TRY_S: Final = 10  # as long as no container accepts a connection, such as between two of a kind
 _ACCESS: Final = "http.log.access"  # what Caddy calls its log of requests
-_UPSTREAM: Final = "{http.reverse_proxy.upstream.hostport}"
+# The latency, which is empty without a response; the gRPC status, if there is one; who was asked.
+_UPSTREAM: Final = (
+    "{http.reverse_proxy.upstream.latency} "
+    "{http.response.header.Grpc-Status}{http.response.header.Trailer:Grpc-Status} "
+    "{http.reverse_proxy.upstream.hostport}"
+)
 CHALLENGE: Final = r"^/\.well-known/acme-challenge/([A-Za-z0-9_-]+)$"
 
 

@@ -1,12 +1,14 @@
 """Counts what the node's proxy has answered, from its log of requests.
 
-Each line names the route and the address that was asked last. Caddy writes the first `SAMPLED_FROM`
+Each line names the route and the address that was asked last, and how that responded.
+Caddy writes the first `SAMPLED_FROM`
 lines of a second, and of the others each `SAMPLE_EVERY`th, separately for requests that failed and
 those that did not: a line then stands for so many requests.
 """
 
 from __future__ import annotations
 
+import enum
 import json
 from bisect import bisect_left
 from collections.abc import Callable
@@ -22,7 +24,33 @@ SAMPLED_FROM: Final = 500
 SAMPLE_EVERY: Final = 20
 ENTRIES_MAX: Final = 10_000  # pairs of route and task; those that were asked least lately go first
 
+# UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS
+_GRPC_SERVER_FAULTS: Final = frozenset({"2", "4", "12", "13", "14", "15"})
+_CLIENT_CLOSED: Final = 499
+
 _Key = tuple[str, TaskId | None]
+
+
+class _Outcome(enum.Enum):
+    SUCCESS = enum.auto()
+    CLIENT_ERROR = enum.auto()
+    ERROR = enum.auto()
+    SILENT_ERROR = enum.auto()
+
+
+def _outcome(status: int, details: list[str]) -> _Outcome:
+    """Classify a request by its status, and the latency and gRPC status of its log line.
+
+    Caddy logs status 0 when the client gave up first. Version 2.6 does for a WebSocket, too.
+    """
+    latency, grpc_status, *_ = (*details, "", "")
+    if status >= 500:
+        return _Outcome.ERROR
+    if (status in (0, _CLIENT_CLOSED) and not latency) or grpc_status in _GRPC_SERVER_FAULTS:
+        return _Outcome.SILENT_ERROR
+    if status >= 400 or grpc_status not in ("", "0"):
+        return _Outcome.CLIENT_ERROR
+    return _Outcome.SUCCESS
 
 
 def route_tag(target: IngressTarget) -> str:
@@ -56,14 +84,14 @@ class RequestCounter:
             try:
                 said = json.loads(line)
                 weight = self._weight(str(said["level"]), float(said["ts"]))
-                name, url, upstream = str(said["user_id"]).split(" ")
+                name, url, *details, upstream = str(said["user_id"]).split(" ")
                 status, took_s = int(said["status"]), float(said["duration"])
             except (ValueError, LookupError, TypeError):
                 continue  # of no route, or cut off when the file was full
             project, _, service = name.partition("/")
             key = ServiceKey(project, service)
             task_id = task_of(key, upstream.rpartition(":")[0].strip("[]")) if upstream else None
-            self._add(RouteRequests(key, url, task_id), weight, status >= 500, took_s)
+            self._add(RouteRequests(key, url, task_id), weight, _outcome(status, details), took_s)
 
     def _weight(self, level: str, at_s: float) -> int:
         """Return for how many requests a line stands."""
@@ -73,7 +101,7 @@ class RequestCounter:
         self._seconds[level] = since_s, lines + 1
         return 1 if lines < SAMPLED_FROM else SAMPLE_EVERY
 
-    def _add(self, new: RouteRequests, count: int, is_error: bool, took_s: float) -> None:
+    def _add(self, new: RouteRequests, count: int, outcome: _Outcome, took_s: float) -> None:
         key = (new.url, new.task_id)
         known = self._entries.pop(key, new)
         durations = list(known.durations or (0,) * len(DURATIONS_S))
@@ -83,8 +111,10 @@ class RequestCounter:
             new.url,
             new.task_id,
             known.requests + count,
-            known.errors + count * is_error,
+            known.errors + count * (outcome is _Outcome.ERROR),
             tuple(durations),
+            known.silent_errors + count * (outcome is _Outcome.SILENT_ERROR),
+            known.client_errors + count * (outcome is _Outcome.CLIENT_ERROR),
         )
         if len(self._entries) > ENTRIES_MAX:
             del self._entries[next(iter(self._entries))]

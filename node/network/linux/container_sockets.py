@@ -13,7 +13,7 @@ from typing import Final
 
 from dray.errors import Unavailable
 
-__all__ = ["is_listening", "open_connections", "served_connections"]
+__all__ = ["is_listening", "listening_ports", "open_connections", "served_connections"]
 
 _ESTABLISHED: Final = "01"  # include/net/tcp_states.h
 _LISTENING: Final = "0A"
@@ -40,12 +40,21 @@ def is_listening(pid: int) -> bool:
     Raises:
         Unavailable: The process has ended.
     """
-    lines = [line.split() for table in _tables(pid) for line in table.splitlines()[1:]]
-    return any(
-        line[3] == _LISTENING and not _is_loopback(line[1].partition(":")[0])
-        for line in lines
-        if line
-    )
+    return bool(listening_ports(pid))
+
+
+def listening_ports(pid: int) -> tuple[int, ...]:
+    """Return the TCP ports on which a container accepts connections from others, ascending.
+
+    Args:
+        pid: A process of the container.
+
+    Raises:
+        Unavailable: The process has ended.
+    """
+    lines = (line.split() for table in _tables(pid) for line in table.splitlines()[1:])
+    sockets = [line[1].split(":") for line in lines if line and line[3] == _LISTENING]
+    return tuple(sorted({int(port, 16) for host, port in sockets if not _is_loopback(host)}))
 
 
 def _tables(pid: int) -> list[str]:

@@ -461,6 +461,7 @@ class Observations:
             self.traffic.by_revision(),
             self._clock_steps,
             self._is_clock_set_back,
+            self.usage(),
         )
 
     def usage(self) -> Mapping[TaskId, TaskUsage]:

@@ -28,11 +28,13 @@ RouteKey: TypeAlias = tuple[ServiceKey, str]
 
 @dataclass(frozen=True, slots=True)
 class Tally:
-    """Requests, those that failed, and all by how long they took (`DURATIONS_S`)."""
+    """Requests by outcome, as in `RouteRequests`, and by how long they took (`DURATIONS_S`)."""
 
     requests: int = 0
     errors: int = 0
     durations: tuple[int, ...] = (0,) * len(DURATIONS_S)
+    silent_errors: int = 0
+    client_errors: int = 0
 
     def plus(self, other: Tally, sign: int = 1) -> Tally:
         """Return the sum, or with the sign -1 the difference."""
@@ -41,6 +43,8 @@ class Tally:
             self.requests + sign * other.requests,
             self.errors + sign * other.errors,
             tuple(one + sign * two for one, two in pairs),
+            self.silent_errors + sign * other.silent_errors,
+            self.client_errors + sign * other.client_errors,
         )
 
     def percentile_s(self, percent: float) -> float:
@@ -109,7 +113,9 @@ class Traffic:
         is_first = node_id not in self._reported  # it begins with all that it has counted
         known = self._reported.setdefault(node_id, {})
         for each in routes:
-            now = Tally(each.requests, each.errors, each.durations)
+            now = Tally(
+                each.requests, each.errors, each.durations, each.silent_errors, each.client_errors
+            )
             before = known.pop((each.url, each.task_id), Tally())
             known[each.url, each.task_id] = now
             _limit(known, ENTRIES_MAX)
@@ -117,7 +123,9 @@ class Traffic:
             if not is_first:
                 self._note(each, new, now_s)
             if each.task_id is not None:
-                self._count(each.service, each.task_id, RequestCounts(new.requests, new.errors))
+                errors = new.errors + new.silent_errors
+                counts = RequestCounts(new.requests, errors, new.client_errors)
+                self._count(each.service, each.task_id, counts)
 
     def learn(self, find: Callable[[TaskId], AssignedTask | None]) -> None:
         """Find the revisions of tasks that answer requests; `find` returns an assigned task."""
@@ -171,13 +179,13 @@ class Traffic:
         revision = self._revisions.get(task_id)
         if revision is not None:
             sums = self._sums.setdefault(service, {})
-            sums[revision] = _sum(sums.pop(revision, RequestCounts()), new)
+            sums[revision] = sums.pop(revision, RequestCounts()).plus(new)
             _limit(sums, REVISIONS_MAX)
             _limit(self._sums, ENTRIES_MAX)
             self._view = None
             return
         _, before = self._unknown.pop(task_id, (service, RequestCounts()))
-        self._unknown[task_id] = service, _sum(before, new)
+        self._unknown[task_id] = service, before.plus(new)
         _limit(self._unknown, ENTRIES_MAX)
 
 
@@ -185,7 +193,3 @@ def _limit(entries: dict[Any, Any], count_max: int) -> None:
     """Drop the entry that was written least lately if there is one too many."""
     if len(entries) > count_max:
         del entries[next(iter(entries))]
-
-
-def _sum(one: RequestCounts, other: RequestCounts) -> RequestCounts:
-    return RequestCounts(one.requests + other.requests, one.errors + other.errors)

@@ -214,6 +214,12 @@ def _shift(
     if found.failed or found.errors:
         back = _taken_back(verdict, found, slots, now_unix_s)
         return RolloutStep(back, verdict.to_revision, wake_at_unix_s=now_unix_s, beside=frozenset())
+    if found.awaits:
+        message = (
+            f"revision {verdict.to_revision} stays at {found.verdict.percent} % of the traffic: "
+            f"it waits for {found.awaits}"
+        )
+        verdict = replace(verdict, message=message)
     if not found.verdict.step:
         return verdict
     return RolloutStep(

@@ -4,9 +4,10 @@ The new tasks run *beside* the old ones, which all stay until the steps are over
 another share, and nothing has to start for it.
 
 - A step begins with its tasks: so many slots get a new one as its share of all slots. When all of
-  them serve, the new revision gets the share, and is watched for `pause_s`.
-- It is taken back when one of its tasks fails, or when more of its requests fail than of the old
-  revision's, by more than `error_percent` and than chance explains.
+  them serve and listen on their ports, the new revision gets the share.
+- It ends when `pause_s` has passed and the new revision has shown that it works (`evidence`).
+- It is taken back when one of its tasks fails or keeps a port closed, or when more of its requests
+  fail than of the old revision's, by more than `error_percent` and than chance explains.
 - Blue-green has two steps: all new tasks without traffic, until somebody says so; then all of the
   traffic, while the old tasks stay for `KEPT_S`.
 - After the last step the other tasks are replaced as in any update.
@@ -19,10 +20,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
 from dray.model import Canary, RequestCounts, ServiceRevision
+from dray.scheduler.planning.rollout.evidence import REQUESTS_MIN, TaskEvidence, missing_evidence
 from dray.scheduler.store.core.records import CanaryVerdict
 
 __all__ = [
@@ -39,11 +41,11 @@ __all__ = [
 ]
 
 KEPT_S: Final = 300.0  # old tasks stay so long after a blue-green update has got all traffic
-LOOK_EVERY_S: Final = 1.0  # at the requests
+LOOK_EVERY_S: Final = 1.0  # at requests and ports, whose reports start no round
 # Then a new look begins: a day without errors must not hide new ones.
 BASE_KEPT_S: Final = 60.0
 BASE_REQUESTS: Final = 1_000  # to the new revision
-REQUESTS_MIN: Final = 20  # from which on a revision is judged
+CLOSED_MIN_S: Final = 60.0  # a port may stay closed for the pause of a step, and at least this long
 ERRORS_MIN: Final = 5
 DEVIATIONS: Final = 2.5  # of a Poisson distribution: what chance explains
 OVERLOAD_MAX: Final = 1.25  # times its usual traffic, for an old task while there is no room
@@ -75,6 +77,7 @@ class Traffic:
         is_counted: The service has routes, so that there may be requests.
         promoted_step: The step that somebody has said it is to leave; 0: none.
         waits: Why no canary update can begin now; empty: one can.
+        tasks: What nodes report of the new tasks.
     """
 
     old: RequestCounts = NONE
@@ -82,6 +85,7 @@ class Traffic:
     is_counted: bool = False
     promoted_step: int = 0
     waits: str = ""
+    tasks: TaskEvidence = field(default_factory=TaskEvidence)
 
 
 class View(Protocol):
@@ -109,6 +113,7 @@ class Shifted:
         failed: Slots whose new task has failed: it is to be taken back.
         errors: What is wrong with its answers, for people: it is to be taken back, too.
         wake_at_unix_s: When to look again, by time alone, or None.
+        awaits: The evidence that the step waits for, in words; empty: none.
     """
 
     verdict: CanaryVerdict
@@ -117,6 +122,7 @@ class Shifted:
     failed: tuple[int, ...] = ()
     errors: str = ""
     wake_at_unix_s: float | None = None
+    awaits: str = ""
 
 
 def counted(
@@ -128,10 +134,7 @@ def counted(
     """
     sums = {False: NONE, True: NONE}
     for revision, each in requests.items():
-        before = sums[is_new(revision)]
-        sums[is_new(revision)] = RequestCounts(
-            before.requests + each.requests, before.errors + each.errors
-        )
+        sums[is_new(revision)] = sums[is_new(revision)].plus(each)
     return sums[False], sums[True]
 
 
@@ -163,8 +166,12 @@ def shift(
         verdict,
         since_unix_s=min(verdict.since_unix_s, now_unix_s),
         based_unix_s=min(verdict.based_unix_s, now_unix_s),
+        closed_since_unix_s=min(verdict.closed_since_unix_s or now_unix_s, now_unix_s)
+        if traffic.tasks.closed_port
+        else 0.0,
+        step_successes=min(verdict.step_successes, traffic.new.successes),  # counts may fall
     )
-    if errors := _errors(canary, verdict, traffic):
+    if errors := _errors(canary, verdict, traffic) or _closed(canary, verdict, traffic, now_unix_s):
         return Shifted(verdict, errors=errors)
     verdict = _rebased(verdict, traffic, now_unix_s)
     steps = stages(canary)
@@ -175,19 +182,47 @@ def shift(
         failed = tuple(sorted(number for number in beside if slots[number].has_failed))
         if failed:
             return Shifted(verdict, beside, failed=failed)
-        if not verdict.since_unix_s and all(slots[number].is_well for number in beside):
+        is_open = not traffic.tasks.closed_port and not traffic.tasks.is_unmeasured
+        if not verdict.since_unix_s and is_open and all(slots[each].is_well for each in beside):
             verdict = _reached(verdict, stage, traffic, now_unix_s)
         is_promoted = verdict.step == traffic.promoted_step
         if is_promoted and stage.pause_s is not None:
             break
         due = math.inf if stage.pause_s is None else verdict.since_unix_s + stage.pause_s
-        if not verdict.since_unix_s or not (is_promoted or now_unix_s >= due):
-            looks = [due] if verdict.since_unix_s and due < math.inf else []
-            looks += [now_unix_s + LOOK_EVERY_S] if verdict.percent and traffic.is_counted else []
-            old_min = _old_min(canary, stage, len(slots))
-            return Shifted(verdict, beside, old_min, wake_at_unix_s=min(looks, default=None))
+        is_due = bool(verdict.since_unix_s) and now_unix_s >= due
+        awaits = _awaited(canary, verdict, traffic, is_due=is_due)
+        if not verdict.since_unix_s or awaits or not (is_promoted or is_due):
+            looks = [due] if verdict.since_unix_s and now_unix_s < due < math.inf else []
+            if awaits or not is_open or (verdict.percent and traffic.is_counted):
+                looks.append(now_unix_s + LOOK_EVERY_S)
+            old_min, wake_at = _old_min(canary, stage, len(slots)), min(looks, default=None)
+            return Shifted(verdict, beside, old_min, wake_at_unix_s=wake_at, awaits=awaits)
         verdict = replace(verdict, step=verdict.step + 1, since_unix_s=0.0)
     return Shifted(replace(verdict, step=0))
+
+
+def _awaited(canary: Canary, verdict: CanaryVerdict, traffic: Traffic, *, is_due: bool) -> str:
+    """Return what a step waits for besides time and the start of its tasks; empty: nothing."""
+    if port := traffic.tasks.closed_port:
+        return f"its replicas to listen on port {port}"
+    if not is_due:
+        return ""
+    return missing_evidence(
+        traffic.tasks,
+        counted_since(verdict.old_base, traffic.old),
+        counted_since(verdict.new_base, traffic.new),
+        successes=traffic.new.successes - verdict.step_successes,
+        error_percent=canary.error_percent,
+        has_routes=traffic.is_counted,
+    )
+
+
+def _closed(canary: Canary, verdict: CanaryVerdict, traffic: Traffic, now_unix_s: float) -> str:
+    """Return which port has been closed for too long, in words; empty: none."""
+    timeout_s, port = max(canary.pause_s, CLOSED_MIN_S), traffic.tasks.closed_port
+    if not port or now_unix_s < verdict.closed_since_unix_s + timeout_s:
+        return ""
+    return f"a replica did not listen on port {port} within {timeout_s:g} s"
 
 
 def _old_min(canary: Canary, stage: Stage, slots: int) -> int:
@@ -204,7 +239,10 @@ def _reached(
     if not verdict.percent:  # it had no traffic until now; the old one may get none from now on
         old = traffic.old if verdict.step == 1 else verdict.old_base
         verdict = verdict.based_on(old, traffic.new, now_unix_s)
-    return replace(verdict, percent=stage.percent, since_unix_s=now_unix_s)
+    successes = traffic.new.successes
+    return replace(
+        verdict, percent=stage.percent, since_unix_s=now_unix_s, step_successes=successes
+    )
 
 
 def _rebased(verdict: CanaryVerdict, traffic: Traffic, now_unix_s: float) -> CanaryVerdict:
@@ -242,7 +280,7 @@ def _errors(canary: Canary, verdict: CanaryVerdict, traffic: Traffic) -> str:
 
 def is_worse(old: RequestCounts, new: RequestCounts, error_percent: float) -> bool:
     """Return whether more requests to the new revision fail than may, and than chance explains."""
-    if new.requests < REQUESTS_MIN or new.errors < ERRORS_MIN:
+    if new.errors < ERRORS_MIN or (new.requests < REQUESTS_MIN and new.errors < new.requests):
         return False
     rate = (old.errors / old.requests if old.requests else 0.0) + error_percent / 100
     allowed = new.requests * min(1.0, rate)

@@ -77,20 +77,29 @@ def promote(world: World, at: int) -> None:
     world.promotions[PROJECT] = (Promotion("web", NEW, at),)
 
 
+def succeed(world: World) -> None:
+    """Let the new revision answer one more request."""
+    before = world.requests.get(a_key(), {}).get(NEW, RequestCounts())
+    world.requests[a_key()] = {NEW: before.plus(RequestCounts(1))}
+
+
 def test_it_goes_on_step_by_step() -> None:
     """All old tasks stay until the steps are over; then each slot has the new one alone."""
     world = an_update(STEPS)
     go(world)
     assert (step(world), running(world)) == ((1, 5), {1: [1, 2], 2: [1], 3: [1], 4: [1]})
+    succeed(world)
     world.now_unix_s += 299.0
     go(world)
     assert step(world) == (1, 5)
     world.now_unix_s += 1.0
     go(world)
     assert (step(world), running(world)) == ((2, 25), {1: [1, 2], 2: [1], 3: [1], 4: [1]})
+    succeed(world)
     world.now_unix_s += 300.0
     go(world)
     assert (step(world), running(world)) == ((3, 50), {1: [1, 2], 2: [1, 2], 3: [1], 4: [1]})
+    succeed(world)
     world.now_unix_s += 300.0
     go(world, 30)
     assert running(world) == {slot: [2] for slot in range(1, 5)}
@@ -186,6 +195,7 @@ def test_blue_green_waits_for_somebody() -> None:
     promote(world, 1)
     go(world)
     assert (step(world), running(world)) == ((2, 100), {1: [1, 2], 2: [1, 2]})
+    succeed(world)
     world.now_unix_s += 300.0
     go(world, 20)
     assert running(world) == {1: [2], 2: [2]}
@@ -281,6 +291,7 @@ def test_scaling_goes_on_with_it() -> None:
     """A share of more slots needs more new tasks."""
     world = an_update(STEPS)
     go(world)
+    succeed(world)
     world.now_unix_s += 300.0
     go(world)
     world.revisions[a_key(), NEW] = second = world.services[a_key()]

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Final
 
+import grpc
 import pytest
 
 from dray.access.authority import Authority
@@ -35,6 +36,10 @@ LONG: Final = "x" * 1_000
 async def _serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Answer one request with what was asked for, and much text; a WebSocket with what it says."""
     head = (await reader.readuntil(b"\r\n\r\n")).decode()
+    if head.startswith("GET /hang "):
+        await reader.read()
+        writer.close()
+        return
     if "Upgrade: websocket" in head:
         writer.write(UPGRADED + b"\r\n")
         writer.write(await reader.readexactly(5))
@@ -190,3 +195,45 @@ async def test_an_address_that_is_named_often_gets_more(tmp_path: Path) -> None:
     async with server, newest, _proxy((route,), tmp_path, named) as ports:
         answers = await _asked("http://b.test/[1-200]", ports["http"])
         assert 25 < answers.count("\r\nnew\n") < 75  # 50 are expected; 100 if each counted once
+
+
+async def test_failures_without_a_5xx_status_are_counted(tmp_path: Path) -> None:
+    """A hang and a gRPC fault fail; a WebSocket, which Caddy 2.6 logs like a hang, succeeds."""
+
+    async def call(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
+        if request == b"trailer":
+            await context.send_initial_metadata(())
+        if request != b"ok":
+            code = grpc.StatusCode.NOT_FOUND if request == b"absent" else grpc.StatusCode.INTERNAL
+            await context.abort(code, "refused")
+        return request
+
+    backend = grpc.aio.server()
+    methods = {"Call": grpc.unary_unary_rpc_method_handler(call)}
+    backend.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("rpc", methods)])
+    grpc_port = backend.add_insecure_port("127.0.0.1:0")
+    server = await asyncio.start_server(_serve, "127.0.0.1", 0)
+    routes = (
+        IngressRoute("a.test", server.sockets[0].getsockname()[1]),
+        IngressRoute("a.test", grpc_port, "/rpc", grpc=True),
+    )
+    await backend.start()
+    try:
+        async with server, _proxy(routes, tmp_path) as ports:
+            secure, body = ports["https"], tmp_path / "body"
+            await _asked("https://a.test/", secure)
+            await _asked("https://a.test/hang", secure, "--retry", "0", "--max-time", "2")
+            await _through_websocket(secure, b"hello")
+            for message in (b"ok", b"header", b"trailer", b"absent"):
+                await asyncio.to_thread(body.write_bytes, len(message).to_bytes(5) + message)
+                headers = ("-H", "Content-Type: application/grpc", "-H", "TE: trailers")
+                flags = (*headers, "--data-binary", f"@{body}")
+                await _asked("https://a.test/rpc/Call", secure, *flags)
+    finally:
+        await backend.stop(0)
+    counter = RequestCounter()
+    counter.take(await asyncio.to_thread((tmp_path / REQUESTS).read_bytes), lambda *_: task_id(1))
+    assert {
+        entry.url: (entry.requests, entry.errors, entry.silent_errors, entry.client_errors)
+        for entry in counter.entries()
+    } == {"https://a.test": (3, 0, 1, 0), "https://a.test/rpc": (4, 0, 2, 1)}

@@ -24,6 +24,7 @@ from dray.model import (
     AttemptReport,
     AttemptState,
     Epoch,
+    Health,
     NodeCapacity,
     ReachKind,
     ServiceKey,
@@ -681,6 +682,7 @@ def _report(run: Run) -> AttemptReport:
         run.task.task_id,
         run.attempt,
         run.state,
+        Health.HEALTHY if run.state is AttemptState.RUNNING else Health.NONE,
         exit_code=exit_code,
         started_unix_s=run.started_unix_s,
     )

@@ -16,6 +16,7 @@ from dray.model import (
     RequestCounts,
     ServiceKey,
     ServiceRevision,
+    TaskUsage,
 )
 from dray.names import NodeId, TaskId
 
@@ -79,6 +80,7 @@ class Observed:
             fall when another scheduler leads or a machine restarts.
         clock_steps: How often the leader's wall clock was set in this term.
         is_clock_set_back: Whether the last of these steps went back.
+        usage: The last measurements of each task. A change of them starts no round.
     """
 
     nodes: Mapping[NodeId, NodeObservation] = field(default_factory=dict)
@@ -88,6 +90,7 @@ class Observed:
     )
     clock_steps: int = 0
     is_clock_set_back: bool = False
+    usage: Mapping[TaskId, TaskUsage] = field(default_factory=dict)
 
     def serves(self, node_id: NodeId, task_id: TaskId) -> bool:
         """Return whether a task was reported as running and healthy, on a node that is up."""

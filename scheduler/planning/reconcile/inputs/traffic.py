@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from dray.model import ServiceKey, ServiceRecord
+from typing import Final
+
+from dray.model import Health, PortProtocol, ServiceKey, ServiceRecord, ServiceSpec
 from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.planning.rollout import Traffic
 from dray.scheduler.planning.rollout.canary import counted
+from dray.scheduler.planning.rollout.evidence import TaskEvidence
 
 __all__ = ["traffic_of"]
+
+MEASURED_WITHIN_S: Final = 30.0  # after a task's start; a node of an older release never measures
+_EPHEMERAL_PORT_MIN: Final = 32_768  # Linux picks ports from here on at random
 
 
 def traffic_of(situation: Situation, record: ServiceRecord) -> Traffic | None:
@@ -30,7 +36,50 @@ def traffic_of(situation: Situation, record: ServiceRecord) -> Traffic | None:
         0,
     )
     waits = _too_old_for_shares(situation)
-    return Traffic(old, new, bool(record.spec.dray.ingress), step, waits)
+    return Traffic(
+        old, new, bool(record.spec.dray.ingress), step, waits, _evidence(situation, record)
+    )
+
+
+def _evidence(situation: Situation, record: ServiceRecord) -> TaskEvidence:
+    """Return what nodes report of the new tasks that serve, compared with the old ones."""
+    key = ServiceKey(record.project, record.spec.name)
+    rollout = situation.snapshot.rollouts.get(key)
+    if rollout is None or rollout.canary is None or not rollout.canary.step:
+        return TaskEvidence()
+    old_ports: set[int] = set()
+    new_ports: list[set[int]] = []
+    is_unmeasured = is_healthy = has_replied = False
+    for task in (task for tasks in situation.held.get(key, {}).values() for task in tasks):
+        attempt, usage = situation.attempt(task), situation.observed.usage.get(task.task.task_id)
+        if attempt is None or task.task.stop or not situation.serves(task):
+            continue
+        revision = task.task.service_revision
+        if situation.same_work(key, revision, record.revision):
+            is_healthy |= attempt.health is Health.HEALTHY
+            has_replied |= usage is not None and usage.has_replied
+            if usage is not None and usage.has_listening_ports:
+                new_ports.append(set(usage.listening_ports))
+            else:
+                age_s = situation.now_unix_s - attempt.started_unix_s
+                is_unmeasured |= abs(age_s) < MEASURED_WITHIN_S
+        elif usage is not None and situation.same_work(key, revision, rollout.from_revision):
+            old_ports.update(usage.listening_ports)
+    needed = _needed_ports(record.spec, old_ports)
+    closed = min((port for ports in new_ports for port in needed - ports), default=0)
+    return TaskEvidence(closed, is_unmeasured and bool(needed), is_healthy, has_replied)
+
+
+def _needed_ports(spec: ServiceSpec, old_ports: set[int]) -> set[int]:
+    """Return the ports that clients use: those of the old tasks that are routed or published.
+
+    Of a service that declares none, every fixed port may be in use by other services.
+    """
+    declared = {route.port for route in spec.dray.ingress}
+    declared |= {port.target for port in spec.ports if port.protocol is PortProtocol.TCP}
+    if declared:
+        return old_ports & declared
+    return {port for port in old_ports if port < _EPHEMERAL_PORT_MIN}
 
 
 def _too_old_for_shares(situation: Situation) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from pathlib import Path
+from types import SimpleNamespace
 from typing import cast
 
 import pytest
@@ -105,7 +106,7 @@ async def test_what_a_task_uses_is_kept_by_its_slot(
     )
 
     async def found(*_: object) -> ProcessGroup:
-        return cast("ProcessGroup", object())
+        return cast("ProcessGroup", SimpleNamespace(pid=0))
 
     monkeypatch.setattr("dray.node.resources.monitor.read_task", lambda *_: next(readings))
     monkeypatch.setattr(MachineMonitor, "_find_group", found)

@@ -19,6 +19,8 @@ WELL = {number: SlotView(has_new=True, is_well=True) for number in range(1, 5)}
     ("old", "new", "expected"),
     [
         ((0, 0), (3, 3), False),
+        ((0, 0), (5, 5), True),
+        ((100, 90), (5, 5), False),
         ((0, 0), (20, 4), False),
         ((0, 0), (20, 5), True),
         ((1_000, 0), (100, 3), False),

@@ -1,0 +1,37 @@
+"""Decides when the listening ports of containers are read. Pure.
+
+One read walks the kernel's table of all TCP sockets, which takes milliseconds. Ports change mostly
+while a program starts, so they are read less often as a container gets older.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+__all__ = ["PortSchedule"]
+
+READS_MAX: Final = 32  # of one measurement; the most overdue containers come first
+STARTING_S: Final = 1_800.0  # until this age a container is read at least every `EARLY_MAX_S`
+EARLY_MAX_S: Final = 30.0
+LATE_S: Final = 900.0
+
+
+class PortSchedule:
+    """When each container is read next."""
+
+    def __init__(self) -> None:
+        """Know no container yet."""
+        self._times: dict[str, tuple[float, float]] = {}  # first seen, next read
+
+    def take_due(self, container_ids: Collection[str], now_s: float) -> list[str]:
+        """Return the containers to read now, and forget those that are not named."""
+        self._times = {name: self._times.get(name, (now_s, 0.0)) for name in container_ids}
+        due = [name for name, (_, next_s) in self._times.items() if next_s <= now_s]
+        due = sorted(due, key=lambda name: self._times[name][1])[:READS_MAX]
+        for name in due:
+            seen_s = self._times[name][0]
+            age_s = now_s - seen_s
+            interval_s = min(age_s / 4, EARLY_MAX_S) if age_s < STARTING_S else LATE_S
+            self._times[name] = (seen_s, now_s + interval_s)
+        return due
