@@ -2,8 +2,8 @@
 
     python -m tests.compatibility.record FOLDER
 
-Run it at the commit of the release, as root; the folder is `tests/compatibility/format_N`. Its
-files are never changed afterwards.
+Run it at the commit of the release, as root; the folder is `tests/compatibility/format_N`, or
+`format_N_COMMIT` for a later release of the same format. Its files are never changed afterwards.
 """
 
 from __future__ import annotations
@@ -13,13 +13,31 @@ import sys
 import tempfile
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from tests.compatibility import reading, surface
 from tests.compatibility.shop import SHOP
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import Lab
 from tests.lab.etcd import EtcdCluster
+
+# For the records of jobs, routes, scaling and shared environments.
+_EXTRAS: Final = f"""
+name: extras
+services:
+  web:
+    image: dray-test/web:1
+    environment: {{LARGE: {"x" * 4096}}}
+    x-ports: ["extras.example.com:80/https"]
+    x-dray: {{autoscale: {{min: 1, max: 2, connections: 100}}}}
+    volumes: ["/srv/extras:/data"]
+    stop_grace_period: 1s
+  nightly:
+    image: dray-test/busybox:1
+    command: ["true"]
+    deploy: {{mode: replicated-job}}
+    x-dray: {{schedule: "0 3 * * *"}}
+"""
 
 
 def main(folder: Path) -> None:
@@ -51,6 +69,9 @@ def _use(cluster: Cluster) -> None:
     cluster.up(SHOP, "--timeout", "90s")
     cluster.dray("scale", "shop/web=2", "--timeout", "60s")
     cluster.dray("node", "label", "host2", "disk=ssd")
+    cluster.up(_EXTRAS, "--timeout", "90s")
+    cluster.dray("run", "extras/nightly")
+    cluster.dray("rebalance", "--automatic", "off")
     cluster.try_dray("up", "-p", "broken", "-f", _broken(cluster), "--timeout", "5s")
     cluster.up("name: gone\nservices: {a: {image: dray-test/web:1}}", "--timeout", "60s")
     cluster.dray("down", "-p", "gone", "--timeout", "60s")

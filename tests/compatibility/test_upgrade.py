@@ -23,6 +23,7 @@ from tests.lab.fixtures import LabFactory
 
 ROOT: Final = Path(__file__).parents[2]
 FORMAT_1: Final = "3e6b784"
+FORMAT_1_LATER: Final = "6a298c4b"  # the same format, with more kinds of records
 LIMIT_S: Final = 90.0
 # What nodes of format 1 needed and later ones do not: hosts have the packages of today.
 OLD_PACKAGES: Final = (
@@ -60,15 +61,16 @@ class MixedCluster(Cluster):
         programs: The environment of what is started next.
     """
 
-    def __init__(self, lab: Lab, etcd: EtcdCluster, earlier: Path) -> None:
-        """Begin with the earlier release."""
+    def __init__(self, lab: Lab, etcd: EtcdCluster, earlier: Path, module: str = "cli") -> None:
+        """Begin with the earlier release, whose command is `module`."""
         super().__init__(lab, etcd)
         self.earlier = {"PYTHONPATH": str(earlier)}
+        self._module = module
         self.programs: Mapping[str, str] = self.earlier
 
     def program(self) -> tuple[str, ...]:
         """Return the command of the release that is set: the first one had a package `cli`."""
-        return (*DRAY[:-1], "cli") if self.programs else DRAY
+        return (*DRAY[:-1], self._module) if self.programs else DRAY
 
     def _start(
         self, host: Host, what: str, *arguments: str, environment: Mapping[str, str] | None = None
@@ -109,8 +111,8 @@ def _said_by_the_program(cluster: MixedCluster) -> str:
     return host.exec([sys.executable, "-P", program, cluster.all_api, compose]).stdout
 
 
-def _unpack(commit: str, folder: Path) -> Path:
-    """Write the programs of a commit to a folder."""
+def _unpack(commit: str, folder: Path, packages: tuple[str, ...] = OLD_PACKAGES) -> Path:
+    """Write the programs of a commit to a folder, with the packages that only they need."""
     archive = subprocess.run(
         ["git", "archive", commit, "dray", "scheduler", "node", "cli"],
         cwd=ROOT,
@@ -122,7 +124,7 @@ def _unpack(commit: str, folder: Path) -> Path:
         pytest.fail(f"commit {commit} is missing here ({said}): run `git fetch --unshallow`")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as file:
         file.extractall(folder, filter="data")
-    for name in OLD_PACKAGES:
+    for name in packages:
         shutil.copytree(str(files(name)), folder / name)
     return folder
 
@@ -204,6 +206,48 @@ def test_a_cluster_of_format_1_goes_on(lab_factory: LabFactory, tmp_path: Path) 
             cluster.programs = {}
             cluster.dray("down", "-p", "shop", "--timeout", "60s")
             assert not _running(lab)
+        except Exception as error:
+            error.add_note(cluster.ends_of_logs())
+            raise
+        finally:
+            cluster.end()
+
+
+@pytest.mark.timeout(300)
+def test_a_later_cluster_of_format_1_goes_on(lab_factory: LabFactory, tmp_path: Path) -> None:
+    """Neither the upgrade nor the next `dray up` replaces a container, whatever it mounts."""
+    lab = lab_factory(1)
+    (host,) = lab.hosts
+    programs = _unpack(FORMAT_1_LATER, tmp_path / "programs", ())
+    file = tmp_path / "shop" / "compose.yaml"
+    file.parent.mkdir()
+    (tmp_path / "app.conf").write_text("port=1")
+    file.write_text(SHOP.replace('"kept:/data"', '"kept:/data", "../app.conf:/app.conf:ro"'))
+    up = ("up", "-f", str(file), "--timeout", "80s")
+    with EtcdCluster(1, tmp_path / "etcd", hosts=[host]) as etcd:
+        cluster = MixedCluster(lab, etcd, programs, "dray.cli")
+        try:
+            cluster.init(host)
+            cluster.start_scheduler(host)
+            cluster.start_node(host)
+            cluster.wait_ready(1)
+            cluster.dray(*up)
+            before = _running(lab)
+            assert len(before) == 5
+
+            cluster.programs = {}
+            for daemons, start in (
+                (cluster.schedulers, cluster.start_scheduler),
+                (cluster.nodes, cluster.start_node),
+            ):
+                daemons[1].kill()
+                start(host)
+                cluster.wait_ready(1)
+                assert cluster.dray(*up).count("unchanged") == 4
+                assert _running(lab) == before
+            cluster.programs = cluster.earlier  # a laptop that was not upgraded
+            assert cluster.dray(*up).count("unchanged") == 4
+            assert _running(lab) == before
         except Exception as error:
             error.add_note(cluster.ends_of_logs())
             raise
