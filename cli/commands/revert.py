@@ -1,4 +1,4 @@
-"""Return a service to an older revision, whose content becomes the newest one."""
+"""Return a service to the last revision that served, or undo the last `dray up` of a project."""
 
 from __future__ import annotations
 
@@ -7,19 +7,26 @@ import argparse
 from dray.cli.command_line.arguments import add_format, add_waiting, revision
 from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
 
 __all__ = ["add_arguments", "run"]
+
+_SECRETS_SHOWN_MAX = 10
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the verb's arguments."""
-    parser.add_argument("service", metavar="[PROJECT/]SERVICE")
+    parser.add_argument(
+        "service",
+        nargs="?",
+        metavar="[PROJECT/]SERVICE",
+        help="without one, the last `dray up` of the project named by -p is undone",
+    )
     parser.add_argument(
         "revision",
         nargs="?",
         type=revision,
-        help="default: the last one that differs and had replicas; see `dray history`",
+        help="default: the last different one that served; see `dray history`",
     )
     add_project(parser)
     add_waiting(parser)
@@ -27,10 +34,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Revert the service, and wait until it is so."""
+    """Revert the service or the project, and wait until it is so."""
     import asyncio
 
-    return asyncio.run(_revert(given, context))
+    revert = _revert_project if given.service is None else _revert
+    return asyncio.run(revert(given, context))
 
 
 async def _revert(given: argparse.Namespace, context: Context) -> ExitCode:
@@ -45,3 +53,26 @@ async def _revert(given: argparse.Namespace, context: Context) -> ExitCode:
         changes = () if reply.service is None else (reply.service,)
         view = ChangesView(name.project, 0, changes)
         return await finish(client, context, given, name.project, view)
+
+
+async def _revert_project(given: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.command_line.targets import project_if_said
+    from dray.cli.connection import connected
+    from dray.cli.views.changes import ChangesView
+    from dray.cli.wait.converged import finish
+
+    project = project_if_said(given, context)
+    if not project:
+        raise UsageError(
+            "no service or project is named",
+            hint="`dray revert PROJECT/SERVICE` reverts one service, `dray revert -p PROJECT` "
+            "undoes the last `dray up`",
+        )
+    async with connected(context) as client:
+        reply = await client.revert_project(project)
+        kept = (
+            f" ({', '.join(reply.kept_secrets[:_SECRETS_SHOWN_MAX])})" if reply.kept_secrets else ""
+        )
+        context.warn(f"secrets{kept} stay at their current values, and so does the data in volumes")
+        view = ChangesView(project, reply.revision, reply.services)
+        return await finish(client, context, given, project, view)

@@ -1,4 +1,4 @@
-"""List the volumes of all nodes, copy files into and out of them, back them up and remove them."""
+"""List the volumes of all nodes, and copy, back up, move, recover or remove them."""
 
 from __future__ import annotations
 
@@ -51,9 +51,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     move.add_argument("volume", metavar=_NAME)
     move.add_argument("target", metavar="NODE", help="node to move it to")
+    recover = actions.add_parser(
+        "recover", help="give up the lost copy of a volume, or choose which copy counts"
+    )
+    recover.add_argument("volume", metavar=_NAME)
+    recover.add_argument(
+        "--from",
+        dest="source",
+        default="",
+        metavar="NODE",
+        help="use the stale copy on this node; default: start with an empty volume",
+    )
     remove = actions.add_parser("rm", help="remove volumes with their data")
     remove.add_argument("volumes", nargs="+", metavar=_NAME)
-    for action in (restore, remove):
+    for action in (restore, recover, remove):
         action.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     for action in (listing, copy, save, restore, move, remove):
         action.add_argument(
@@ -73,6 +84,10 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     if given.action == "ls":
         return _list(given, context)
+    if given.action == "recover":
+        from dray.cli.storage.recovery import recover
+
+        return asyncio.run(recover(given, context, lambda text: _check(given, context, text)))
     actions = {"cp": _copy, "backup": _backup, "restore": _restore, "move": _move, "rm": _remove}
     return asyncio.run(actions[given.action](given, context))
 
@@ -100,6 +115,7 @@ async def _found(
     *,
     with_sizes: bool = False,
     is_sure: bool = False,
+    is_removal: bool = False,
 ) -> list[tuple[str, StoredVolume]]:
     """Return the volumes that are named, each with its node.
 
@@ -110,12 +126,14 @@ async def _found(
         nodes: Where they are; empty: it is found out.
         with_sizes: Also how large they are.
         is_sure: Without all nodes it is refused: one may have newer data.
+        is_removal: The current copy is not chosen over stale ones: the user must name the node.
 
     Raises:
         UsageError: One is not there, or on several nodes of which none is named.
     """
     from dray.cli.storage.asking import ask_nodes
     from dray.cli.storage.core import volumes_named
+    from dray.cli.storage.recovery import chosen_copies
 
     known = await ask_nodes(client, nodes, with_sizes=with_sizes)
     found = []
@@ -124,6 +142,7 @@ async def _found(
         if not places:
             missing = f" ({'; '.join(known.missing)})" if known.missing else ""
             raise UsageError(f"no node has a volume {name}{missing}", hint="see `dray volume ls`")
+        places = chosen_copies(name, places, is_named=bool(nodes), is_removal=is_removal)
         if len(places) > 1 and not nodes:
             where = ", ".join(node for node, _ in places)
             raise UsageError(
@@ -157,6 +176,13 @@ async def _one(
             f"{name} is on {len(found)} of these nodes", hint="choose one with --node NODE"
         )
     node, volume = found[0]
+    if volume.is_stale and is_sure:
+        raise UsageError(
+            f"the copy of {name} on {node} is stale",
+            hint=f"to make it the current one: `dray volume recover {name} --from {node}`",
+        )
+    if volume.is_stale:
+        context.warn(f"warning: the copy of {name} on {node} is stale; services do not use it")
     return VolumeTarget(node, volume.name, volume.project), volume
 
 
@@ -294,7 +320,9 @@ async def _remove(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.views import StorageRemoval
 
     async with connected(context) as client:
-        found = await _found(client, context, given.volumes, given.nodes, with_sizes=True)
+        found = await _found(
+            client, context, given.volumes, given.nodes, with_sizes=True, is_removal=True
+        )
         for node, volume in found:
             if volume.users:
                 raise FailedPrecondition(
@@ -304,7 +332,8 @@ async def _remove(given: argparse.Namespace, context: Context) -> ExitCode:
                 )
         for node, volume in found:
             size = "" if volume.size_bytes is None else f", {bytes_text(volume.size_bytes)}"
-            print(f"{shown_name(volume)} on {node}{size}", file=context.err)
+            stale = " (stale copy)" if volume.is_stale else ""
+            print(f"{shown_name(volume)} on {node}{size}{stale}", file=context.err)
         _check(given, context, "Remove these volumes with all their data?")
         problems = 0
         for node, volume in found:

@@ -29,6 +29,7 @@ from dray.clock import Clock
 from dray.errors import DrayError, NotFound, PermissionDenied, Unavailable, Unimplemented
 from dray.model import ServiceKey
 from dray.names import DOCKER_NETWORK, TaskId, dns_label, is_id
+from dray.revisions import revert_target
 from dray.views import Node, Service, Task
 
 __all__ = ["Reads"]
@@ -164,7 +165,8 @@ class Reads:
             (entry,) = await self._entries(client, [service])
             kept = (await client.list_revisions(record.project, record.spec.name)).revisions
             names = (await self._cluster.names(client))(record.project)
-        before = next((each for each in kept if each.revision < record.revision), None)
+        # The one that a rollback returns to.
+        before = revert_target([each for each in kept if each.revision <= record.revision])
         specs = {"Spec": record} | ({} if before is None else {"PreviousSpec": before})
         with_defaults = target.is_set("insertDefaults")
         told = {

@@ -38,6 +38,7 @@ from dray.cli.wait.drained import stays
 from dray.client import Write
 from dray.errors import FailedPrecondition
 from dray.model import Availability
+from dray.revisions import has_served
 from dray.views import StorageRemoval
 
 if TYPE_CHECKING:
@@ -72,7 +73,9 @@ async def planned(change: Change, client: Client, services: Mapping[str, Service
             return restart_question(change, services)
         case Revert(service, revision):
             reply = await client.revert_service(service.project, service.service, revision, _DRY)
-            return revert_question(change, reply.service)
+            kept = (await client.list_revisions(service.project, service.service)).revisions
+            is_proven = all(has_served(each, kept) for each in kept if each.revision == revision)
+            return revert_question(change, reply.service, is_proven=is_proven)
         case SetAvailability(nodes, wanted):
             actions: list[PlannedAction] = []
             staying = []

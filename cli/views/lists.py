@@ -19,6 +19,7 @@ from dray.cli.views.text import (
     slots_text,
     word,
 )
+from dray.revisions import has_served
 
 if TYPE_CHECKING:
     from dray.model import Event, ServiceRecord
@@ -289,6 +290,10 @@ class HistoryView:
             notes.append(f"gets {share} % of the traffic")
         if failure := self._failure(record):
             notes.append(f"failed, {failure}")
+        elif self._is_failed(record):
+            notes.append("failed")
+        elif record is not self.revisions[0] and not has_served(record, self.revisions):
+            notes.append("never served")
         if record.reverted_from:
             notes.append(f"reverted to {record.reverted_from}")
         return notes
@@ -304,6 +309,9 @@ class HistoryView:
             each.traffic_percent for each in self.tasks if revision_of(each) == record.revision
         ]
         return shares[0] if shares else None
+
+    def _is_failed(self, record: ServiceRecord) -> bool:
+        return record.outcome.name == "FAILED" or bool(self._failure(record))
 
     def _failure(self, record: ServiceRecord) -> str:
         """Return what became of the update to a revision that has failed; else an empty text."""
@@ -327,7 +335,8 @@ class HistoryView:
                 "reverted_from": each.reverted_from,
                 "vip": each.vip,
                 "tasks": self._running(each),
-                "is_failed": bool(self._failure(each)),
+                "is_failed": self._is_failed(each),
+                "outcome": word(each.outcome),
                 "traffic_percent": self._share(each),
             }
             for each in self.revisions

@@ -13,7 +13,7 @@ from dray.images import short_digests
 
 if TYPE_CHECKING:
     from dray.cli.storage.core import PlacedVolume, Prune
-    from dray.views import StorageAnswer, StoredImage
+    from dray.views import StorageAnswer, StoredImage, StoredVolume
 
 __all__ = ["DiskView", "ImagesView", "VolumesView", "prune_lines"]
 
@@ -92,7 +92,7 @@ class VolumesView:
                 "" if each.volume.size_bytes is None else bytes_text(each.volume.size_bytes),
                 age(each.volume.created_unix_s, self.now_s),
                 each.volume.driver,
-                ", ".join(each.volume.users),
+                ", ".join((*each.volume.users, *_stale_note(each.volume))),
             )
             for each in self.found
         )
@@ -115,9 +115,16 @@ class VolumesView:
                 "created": instant(each.volume.created_unix_s),
                 "size_bytes": each.volume.size_bytes,
                 "used_by": list(each.volume.users),
+                "generation": each.volume.generation,
+                "is_stale": each.volume.is_stale,
             }
             for each in self.found
         ]
+
+
+def _stale_note(volume: StoredVolume) -> tuple[str, ...]:
+    generation = f" (generation {volume.generation})" if volume.generation else ""
+    return (f"stale copy{generation}",) if volume.is_stale else ()
 
 
 def prune_lines(prune: Prune) -> list[str]:

@@ -216,7 +216,9 @@ def restart_question(change: Restart, services: Mapping[str, Service]) -> Questi
     return Question(change, title, tuple(lines), f"{title}: its new tasks are starting")
 
 
-def revert_question(change: Revert, found: ServiceChange | None) -> Question:
+def revert_question(
+    change: Revert, found: ServiceChange | None, *, is_proven: bool = True
+) -> Question:
     """Return the question before a service is reverted; `found` is what would differ."""
     name = f"{change.service.project}/{change.service.service}"
     title = f"Revert {name} to revision {change.revision}"
@@ -227,6 +229,8 @@ def revert_question(change: Revert, found: ServiceChange | None) -> Question:
             lines.append("Its tasks are replaced.")
     if len(lines) == 1:
         lines = ["It has this content already."]
+    elif not is_proven:
+        lines.insert(0, f"Warning: revision {change.revision} failed or never served.")
     return Question(change, title, tuple(lines), f"{name} has the content of {change.revision}")
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -36,6 +37,7 @@ from dray.scheduler.api.core.lookup import (
     project_spec,
     revisions_of,
 )
+from dray.scheduler.api.core.outcomes import Outcomes, observed_outcome
 from dray.scheduler.api.core.state import State, ports_bytes
 from dray.scheduler.api.core.task_history import task_history
 from dray.scheduler.api.reads.paging import Page, Pages
@@ -197,7 +199,7 @@ class Reads:
 
         def kept(state: State) -> list[ServiceRecord]:
             newest = find_service(state.snapshot, request.project, request.service)
-            return revisions_of(state.snapshot, newest)
+            return Outcomes(state.snapshot, partial(observed_outcome, state)).history(newest)
 
         page = self.page(request, kept, lambda _, record: len(to_bytes(record)))
         return Answer(

@@ -38,6 +38,7 @@ from dray.scheduler.api.core.state import State
 from dray.scheduler.api.streams.log_merge import LogStreams
 from dray.scheduler.api.writes.core.volume_moves import in_use, services_with
 from dray.scheduler.planning.reconcile import AssignedTask
+from dray.scheduler.planning.reconcile.data.copies import with_generation, without_copy
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
@@ -196,7 +197,11 @@ class Streams:
     async def _storage_replies(self, request: Any) -> AsyncIterator[Any]:
         asked = OpenRelay(storage=from_proto(request.query, StorageQuery, name="query"))
         async for header, found in self._answers(request.node, asked, StorageAnswer):
-            yield to_proto(ListStorageResponse(header, found), cluster_pb2.ListStorageResponse)
+            snapshot = self._states.current().snapshot
+            node_id = find_node(snapshot, request.node).node_id
+            volumes = tuple(with_generation(snapshot, node_id, each) for each in found.volumes)
+            storage = dataclasses.replace(found, volumes=volumes)
+            yield to_proto(ListStorageResponse(header, storage), cluster_pb2.ListStorageResponse)
 
     async def _removal_replies(self, request: Any) -> AsyncIterator[Any]:
         removal = from_proto(request.removal, StorageRemoval, name="removal")
@@ -214,17 +219,24 @@ class Streams:
         The store is asked, not this scheduler's copy of it: a volume that was moved a moment ago
         has its data elsewhere, and an empty one would take its place.
         """
-        snapshot, store = self._states.current().snapshot, self._environment.store
+        state, store = self._states.current(), self._environment.store
+        snapshot, nodes = state.snapshot, state.memory.observed.nodes if state.memory else {}
         node_id = find_node(snapshot, node).node_id
         for key in [each for each in snapshot.volume_pins if each.volume == name]:
             stored = volume_key(key.project, key.volume)
             item = (await store.get(stored)).item
-            if item is None or (pin := decode_as(item, VolumePin)).node_id != node_id:
+            if item is None:
                 continue
-            same = Compare(stored, CompareField.MOD_REVISION, item.mod_revision)
-            open_pin = Put(stored, encode(dataclasses.replace(pin, is_made=False)))
-            change = Delete(stored) if is_gone else open_pin
-            await store.commit(Txn((same,), (change,), applies_once=True))
+            pin = decode_as(item, VolumePin)
+            after: VolumePin | None = pin
+            if is_gone:
+                after = without_copy(snapshot, nodes, pin, node_id)
+            elif pin.node_id == node_id:
+                after = dataclasses.replace(pin, is_made=False)
+            if after != pin:
+                same = Compare(stored, CompareField.MOD_REVISION, item.mod_revision)
+                change = Delete(stored) if after is None else Put(stored, encode(after))
+                await store.commit(Txn((same,), (change,), applies_once=True))
 
     async def _answers(
         self, node: str, asked: OpenRelay, kind: type[_V]

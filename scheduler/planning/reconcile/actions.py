@@ -58,6 +58,7 @@ class ActionReason(enum.Enum):
     DUPLICATE = "slot held twice"
     NOT_NEEDED = "another task of the slot serves"
     NODE_UNSUITABLE = "node no longer fits"
+    STALE_DATA = "its copy of a volume was replaced"
     JOB_DONE = "job done"
     ROLLED_BACK = "rolled back"
     ENDED = "task ended"
@@ -80,7 +81,8 @@ class CreateTask:
         pins: Volumes that get their data on the task's node: the transaction that assigns the task
             also writes a `VolumePin` for each. Of services that share one the first decides.
         household: The tasks that it shares a node with, while its own data has none; or None.
-        among: The nodes that have mounted its network data; None: it has none.
+        among: The nodes that its data allows: with its network data mounted, and without a stale
+            copy. None: any.
     """
 
     slot: SlotKey

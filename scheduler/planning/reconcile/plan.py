@@ -15,7 +15,8 @@ Guarantees, whatever the input:
 - A completed slot of a job is never run again for the same work: its verdict is stored first, and
   its task is forgotten after that.
 - Data pins (`volumes`): no service starts on another node with empty volumes unless it accepts
-  that. Services that hang together by volumes get one node (`households`).
+  that, and none runs on a stale copy (`stale_guard`). Services that hang together by volumes get
+  one node (`households`).
 - A job that runs by the clock runs once for each tick (`jobs`).
 """
 
@@ -36,6 +37,7 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictChange,
 )
 from dray.scheduler.planning.reconcile.data.households import Households
+from dray.scheduler.planning.reconcile.data.stale_guard import StaleGuard
 from dray.scheduler.planning.reconcile.inputs.observed import Observed
 from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -87,6 +89,7 @@ def reconcile(
     situation = Situation(snapshot, observed, now_unix_s, ids, held)
     asked, gone = _in_scope(situation, None if scope is None else scope.services)
     households = Households(situation, asked)
+    guard = StaleGuard(situation)
     unread = situation.damage.projects
     endings: list[Action] = []
     beginnings: list[Action] = []
@@ -103,6 +106,7 @@ def reconcile(
             continue
         record, situation.project = snapshot.services[key], key.project
         plan = _planned(situation, key, record)
+        guard.correct(key, plan)
         if situation.damage.assignments:
             _hold_hidden(situation, key, plan)
         endings += plan.ends

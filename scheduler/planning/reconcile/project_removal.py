@@ -10,7 +10,7 @@ until it has come back, or was removed for good.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
@@ -22,8 +22,10 @@ from dray.scheduler.planning.reconcile.actions import (
     ProjectDrop,
     VerdictChange,
     VerdictDrop,
+    VerdictPut,
     VolumeRemoval,
 )
+from dray.scheduler.planning.reconcile.data.copies import current_copy, is_gone
 from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.templates.swarm import could_be, has_placeholders
@@ -71,19 +73,40 @@ def _remove(situation: Situation, name: str, project: ProjectRecord, found: Remo
     away = {
         pin.node_id
         for pin in pins
-        if _is_away(situation, pin)
-        and (pin.volume in doomed or any(could_be(each, pin.volume) for each in templates.values()))
+        if _is_away(situation, pin) and _is_doomed(pin, doomed, templates)
     }
     if left or away:
         where = ", ".join(sorted(situation.node_name(each) for each in {*left, *away}))
         found.notes.append(Note(name, f"is removed once its volumes are removed from {where}"))
     if left:
         situation.wake_at(situation.now_unix_s + AGAIN_S)
-    elif not away and project.remove_volumes and pins:
-        for pin in sorted(pins, key=lambda each: each.volume):
-            found.verdicts.append(VerdictDrop(pin, "project removed with its volumes"))
     elif not away:
-        found.verdicts.append(ProjectDrop(name, "project removed"))
+        changes: list[VerdictChange] = []
+        for pin in sorted(pins, key=lambda each: each.volume) if project.remove_volumes else ():
+            is_doomed = _is_doomed(pin, doomed, templates)
+            changes += _forget(situation, pin, is_doomed=is_doomed)
+        found.verdicts += changes or [ProjectDrop(name, "project removed")]
+
+
+def _is_doomed(pin: VolumePin, doomed: frozenset[str], templates: Mapping[str, str]) -> bool:
+    return pin.volume in doomed or any(could_be(each, pin.volume) for each in templates.values())
+
+
+def _forget(situation: Situation, pin: VolumePin, *, is_doomed: bool) -> list[VerdictChange]:
+    """Return the change of a pin after the project's volumes were removed.
+
+    It stays while a copy may be left on a node that is away, so that no service resumes on it.
+    """
+    snapshot, nodes = situation.snapshot, situation.observed.nodes
+    copies = list(pin.stale_copies)
+    if is_doomed and pin.is_made and not situation.is_registered(pin.node_id):
+        copies.append(current_copy(snapshot, pin))
+    left = tuple(copy for copy in copies if not is_gone(snapshot, nodes, pin.volume, copy))
+    if not left:
+        return [VerdictDrop(pin, "project removed with its volumes")]
+    marked = replace(pin, is_made=False, is_given_up=False, is_removed=True, stale_copies=left)
+    is_changed = is_doomed and marked != pin
+    return [VerdictPut(marked, "only stale copies are left")] if is_changed else []
 
 
 def _templates(project: ProjectRecord) -> dict[str, str]:
@@ -127,4 +150,4 @@ def _is_away(situation: Situation, pin: VolumePin) -> bool:
     """Return whether it is unknown if a node still has the volume that was pinned to it."""
     node = situation.node(pin.node_id)
     is_known = node is not None and node.has_all_volumes
-    return situation.is_registered(pin.node_id) and not is_known
+    return situation.is_registered(pin.node_id) and not is_known and not pin.is_removed

@@ -57,6 +57,7 @@ from dray.scheduler.planning.reconcile.limits.dependencies import unmet_dependen
 from dray.scheduler.planning.reconcile.limits.disruption_budget import held_back
 from dray.scheduler.planning.reconcile.limits.room_at_most import FEW, room_at_most
 from dray.scheduler.planning.reconcile.limits.singletons import waits_of_singleton
+from dray.scheduler.planning.reconcile.rollback_target import with_served_origin
 from dray.scheduler.planning.reconcile.slots import Slot, WellSlots, end_all, first_task, plan_slot
 from dray.scheduler.planning.rollout import GOING, RolloutStep, SlotView, advance, target_of
 from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict
@@ -582,7 +583,8 @@ def _continued(
     before = situation.snapshot.service_revision(key, known.to_revision)
     if known.state is RolloutState.RUNNING:
         is_same = situation.same_work(key, known.to_revision, record.revision)
-        return replace(known, to_revision=record.revision) if is_same else known
+        known = replace(known, to_revision=record.revision) if is_same else known
+        return with_served_origin(situation.snapshot, known)
     if before is None:
         return known
     mode = replace(before.spec.mode, replicas=record.spec.mode.replicas)

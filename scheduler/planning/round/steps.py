@@ -31,6 +31,7 @@ from dray.scheduler.planning.reconcile import (
     Observed,
     StopTask,
 )
+from dray.scheduler.planning.reconcile.data.copies import next_pin
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -72,7 +73,7 @@ class Step:
     Attributes:
         action: The action that they carry out.
         edits: Changes of the assignments of one or two nodes.
-        pins: Volumes that are pinned with it, by key; only if they are not pinned yet.
+        pins: Volumes that are pinned with it, by key: new ones, and those that start empty.
     """
 
     action: Action
@@ -208,8 +209,8 @@ def _pins(
         return ()
     pins: list[tuple[str, VolumePin]] = []
     for volume in volumes:
-        if volume not in pinned and volume not in snapshot.volume_pins:
+        if volume not in pinned:
             pinned[volume] = node_id
-            pin = VolumePin(volume.project, volume.volume, node_id, now_unix_s)
+            pin = next_pin(snapshot, volume, node_id, now_unix_s)
             pins.append((volume_key(volume.project, volume.volume), pin))
     return tuple(pins)

@@ -27,6 +27,7 @@ from dray.model import (
 from dray.names import TaskId, slot_name
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.reconcile import subject_of
+from dray.scheduler.planning.round.volume_events import volume_events
 from dray.scheduler.planning.scaling.events import scaling_events
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot, differing
@@ -162,8 +163,9 @@ def _event(kind: _Kind, members: list[tuple[SlotKey, AttemptReport]]) -> EventDr
 
 
 def verdict_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
-    """Yield events of updates that ended, jobs that failed and services that were scaled."""
+    """Yield events of updates that ended, failed jobs, scaled services and replaced volumes."""
     yield from scaling_events(before, after)
+    yield from volume_events(before, after)
     for key in sorted(differing(before.rollouts, after.rollouts)):
         known, rollout = before.rollouts.get(key), after.rollouts.get(key)
         if rollout is not None and (known is None or known.state is not rollout.state):

@@ -503,7 +503,8 @@ def test_a_service_waits_for_the_node_that_has_its_data() -> None:
     plan = world.plan()
     assert plan.actions == ()
     assert [note.message for note in plan.notes] == [
-        f"its data is on node n{home}, which is down: it waits for that node"
+        f"web needs volume shop/shop_data, which is on n{home} (down). "
+        "Options: dray volume recover shop/shop_data"
     ]
     world.settle()
     world.conditions[home] = NodeCondition.READY

@@ -56,6 +56,7 @@ from dray.scheduler.planning.reconcile import (
     VerdictPut,
     reconcile,
 )
+from dray.scheduler.planning.reconcile.data.copies import next_pin
 from dray.scheduler.planning.reconcile.verdicts import verdict_key
 from dray.scheduler.store.core.records import (
     CronVerdict,
@@ -114,6 +115,7 @@ class World:
         promotions: What people have said of updates, by project.
         too_old: Numbers of nodes with an older release.
         ids: Where ids come from.
+        volumes: Names of the volumes that nodes report; None: that node has not reported yet.
     """
 
     services: dict[ServiceKey, ServiceRecord]
@@ -137,6 +139,7 @@ class World:
     promotions: dict[str, tuple[Promotion, ...]] = field(default_factory=dict)
     too_old: set[int] = field(default_factory=set)
     ids: CountingIds = field(default_factory=CountingIds)
+    volumes: dict[int, set[str] | None] = field(default_factory=dict)
 
     @classmethod
     def of(cls, *records: ServiceRecord, nodes: int = 3) -> World:
@@ -200,6 +203,8 @@ class World:
                 condition,
                 0.0,
                 self._info(number),
+                volumes=frozenset(self.volumes.get(number) or ()),
+                has_all_volumes=self.volumes.get(number, ()) is not None,
                 lapses_unix_s=self.lapses.get(number, 0.0),
                 has_lapsed=0.0 < self.lapses.get(number, 0.0) <= self.now_unix_s,
             )
@@ -239,11 +244,19 @@ class World:
             else:
                 needing.append(action)
         where = self._place(needing)
+        pinned: dict[VolumeKey, int] = {}  # by the first task of this round that mounts it
         for action in needing:
-            if action.slot in where and not self._agrees(action, where[action.slot]):
+            number = where.get(action.slot)
+            if number is None:
+                continue
+            if any(pinned.get(key, number) != number for key in action.pins):
                 del where[action.slot]
-            if action.slot in where:
-                self._begin(action, where[action.slot])
+                continue
+            for key in set(action.pins) - pinned.keys():
+                pinned[key] = number
+                pin = next_pin(self.snapshot(), key, node_id(number), self.now_unix_s)
+                self._conclude(VerdictPut(pin, "its task goes there"))
+            self._begin(action, number)
         return [action.slot for action in needing if action.slot not in where]
 
     def report(self) -> None:
@@ -307,17 +320,9 @@ class World:
         is_stop_first = action.order is UpdateOrder.STOP_FIRST
         return is_in_steps and is_stop_first and not self._is_gone(action.old_node_id)
 
-    def _agrees(self, action: CreateTask | MoveTask, number: int) -> bool:
-        """Return whether no other task has taken one of the volumes to another node."""
-        pins = self.snapshot().volume_pins
-        return all(pins[key].node_id == node_id(number) for key in action.pins if key in pins)
-
     def _begin(self, action: CreateTask | MoveTask, number: int) -> None:
         task = TaskAssignment(action.task_id, action.slot, action.service_revision, EPOCH)
         self.tasks[number].append(task)
-        for key in action.pins:
-            pin = VolumePin(key.project, key.volume, node_id(number), self.now_unix_s)
-            self._conclude(VerdictPut(pin, "its task goes there"))
         if not isinstance(action, MoveTask):
             return
         if self._is_gone(action.old_node_id):

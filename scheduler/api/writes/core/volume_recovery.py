@@ -155,4 +155,5 @@ def _users(snapshot: Snapshot, pin: VolumePin) -> set[ServiceKey]:
         if key.project == pin.project
         for mount in service.spec.task.container.mounts
         if could_be(names.get(mount.source, mount.source), volume)
+        or could_be(f"{pin.project}_{mount.source}", volume)
     }

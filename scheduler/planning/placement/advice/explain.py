@@ -9,7 +9,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from dray.model import GLOBAL_KINDS, GPU_MILLIS_WHOLE, ConstraintOp, PlacementConstraint, SlotKey
+from dray.model import (
+    GLOBAL_KINDS,
+    GPU_MILLIS_WHOLE,
+    ConstraintOp,
+    MountKind,
+    PlacementConstraint,
+    SlotKey,
+)
 from dray.node_attributes import ENGINE_LABELS, NODE_LABELS, attribute_name
 from dray.scheduler.planning.placement.advice.smallest_change import AMOUNTS, more_per_node, shrunk
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
@@ -225,7 +232,7 @@ def _condition(room: Room, group: TaskGroup, node: PlacementNode, reason: Refusa
         case RefusalReason.PINNED_ELSEWHERE if group.spec.mode.kind in GLOBAL_KINDS:
             return "this task belongs to another node: every node has one of its own"
         case RefusalReason.PINNED_ELSEWHERE if _lacks_mount(group, node):
-            return "it has not mounted the network file system with the data at that path"
+            return _why_excluded(group)
         case RefusalReason.PINNED_ELSEWHERE if group.household is not None:
             return "services that share volumes with it are, or will be, on another node"
         case RefusalReason.HOUSEHOLD:
@@ -235,7 +242,7 @@ def _condition(room: Room, group: TaskGroup, node: PlacementNode, reason: Refusa
                 f"it has no room for all the services that share volumes and need one node: {names}"
             )
         case RefusalReason.PINNED_ELSEWHERE:
-            return "it does not have the volume's data; x-dray.volume_loss: accept starts without"
+            return "it does not have the volume's data; see `dray volume ls`"
         case RefusalReason.AFFINITY:
             return "x-dray.affinity, x-dray.anti_affinity or network_mode excludes it"
         case RefusalReason.PORT:
@@ -263,6 +270,16 @@ def _condition(room: Room, group: TaskGroup, node: PlacementNode, reason: Refusa
 
 def _lacks_mount(group: TaskGroup, node: PlacementNode) -> bool:
     return group.among is not None and node.node_id not in group.among
+
+
+def _why_excluded(group: TaskGroup) -> str:
+    """Return why a node is not among those that a task's data allows."""
+    if any(mount.kind is MountKind.BIND for mount in group.spec.task.container.mounts):
+        return (
+            "it has not mounted the network file system with the data at that path, or it has a "
+            "stale copy of the data"
+        )
+    return "it has a stale copy of the volume; see `dray volume ls` and `dray volume recover`"
 
 
 def _constraints(room: Room, group: TaskGroup, node: PlacementNode) -> str:

@@ -18,15 +18,19 @@ from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.request import Household
 from dray.scheduler.planning.reconcile.actions import Action, CreateTask, MoveTask
 from dray.scheduler.planning.reconcile.data.volumes import (
+    empty_nodes,
     external_pins,
     first_home,
     is_lost,
     is_on_network,
+    local_pins,
     nodes_with,
+    released_pins,
     volume_keys,
 )
 from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 
 __all__ = ["Households"]
@@ -40,7 +44,7 @@ class _Part:
         volumes: Their keys.
         tasks: Number of tasks of each service that mounts one.
         homes: Nodes that have some of the data.
-        among: Nodes that have mounted the network data of their services; None: they have none.
+        among: Nodes that have their network data mounted, and no stale copy; None: any.
     """
 
     volumes: set[VolumeKey] = field(default_factory=set)
@@ -66,6 +70,8 @@ class Households:
                 yield action
                 continue
             among = self._among(action)
+            if action.among is not None:
+                among = action.among if among is None else among & action.among
             is_open = bool(action.pins) and action.pinned_to is None
             household = self._of(action) if is_open else None
             if among is None and household is None:
@@ -110,9 +116,16 @@ def _households(situation: Situation, services: Iterable[ServiceKey]) -> dict[Vo
         if spec.mode.kind not in GLOBAL_KINDS:  # each of their nodes has data of its own
             for mounted, count, items in _mounted(situation, key, spec):
                 volumes = [each for each in mounted if not is_on_network(situation, each)]
-                homes = _homes(situation, key, spec, volumes, items) if volumes else set()
-                if volumes and len(homes) <= 1:  # on several it cannot run anyway
+                if not volumes:
+                    continue
+                pins = [*local_pins(situation, volumes), *external_pins(situation, key, spec)]
+                released = released_pins(situation, key, pins)
+                homes = _homes(situation, pins, released, items)
+                if len(homes) <= 1:  # on several it cannot run anyway
                     among = nodes_with(situation, mounted)
+                    if released:
+                        empty = empty_nodes(situation, released)
+                        among = empty if among is None else among & empty
                     _join(parts, volumes, _Part(set(volumes), Counter({key: count}), homes, among))
     found: dict[VolumeKey, Household] = {}
     for part in {id(part): part for part in parts.values()}.values():
@@ -151,16 +164,13 @@ def _mounted(
 
 def _homes(
     situation: Situation,
-    key: ServiceKey,
-    spec: ServiceSpec,
-    volumes: Iterable[VolumeKey],
+    pins: Sequence[VolumePin],
+    released: Sequence[VolumePin],
     items: Iterable[AssignedTask],
 ) -> set[NodeId]:
     """Return the nodes with data of these tasks, or the one that gets it; not removed ones."""
-    stored = situation.snapshot.volume_pins
-    pins = [stored[volume] for volume in volumes if volume in stored]
-    pins += external_pins(situation, key, spec)
-    found = {pin.node_id for pin in pins if situation.is_registered(pin.node_id)}
+    kept = (pin.node_id for pin in pins if pin not in released)
+    found = {node_id for node_id in kept if situation.is_registered(node_id)}
     first = None if pins else first_home(situation, items)
     return found if first is None else {first}
 

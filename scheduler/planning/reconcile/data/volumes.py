@@ -3,8 +3,11 @@
 Such a mount pins its service to the node where the data was first created, by a stored verdict; a
 path that every machine has, such as `/etc/localtime`, does not. Without a verdict the service's
 first task decides, and the others wait for it; `households` brings services together that share
-volumes. While that node is down the service waits, unless it
-accepts the loss of the data.
+volumes.
+
+While that node is lost the service waits, unless the pin is *released*: a user has given up the
+copy, or all services that share the data accept its loss and a grace period is over. A released pin
+stays as it is until the commit that assigns a task to a node without a copy (`copies`).
 
 Names may have placeholders. With `{{.Task.Slot}}` each slot has data of its own, which pins that
 slot alone. A name with the node or the task in it means that each node, or each task, begins with a
@@ -19,12 +22,14 @@ verdict says which one it is, so that an empty folder never stands for it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.model import (
+    GLOBAL_KINDS,
     MountKind,
+    NodeCondition,
     ServiceKey,
     ServiceSpec,
     VolumeLoss,
@@ -32,7 +37,17 @@ from dray.model import (
     is_everywhere,
 )
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile.actions import Note, VerdictChange, VerdictDrop, VerdictPut
+from dray.scheduler.planning.placement.constraints.eligibility import suits
+from dray.scheduler.planning.reconcile.actions import Note, VerdictChange, VerdictPut
+from dray.scheduler.planning.reconcile.data.copies import (
+    is_gone,
+    is_node_lost,
+    may_start_empty,
+    next_pin,
+    node_label,
+    stale_nodes,
+    volume_label,
+)
 from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.records import VolumePin
@@ -40,19 +55,26 @@ from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.templates.swarm import Mistake, Placeholders, Reach, fill, has_placeholders, reach
 
 __all__ = [
+    "LOSS_GRACE_S",
     "Pinning",
+    "empty_nodes",
     "external_pins",
     "first_home",
     "is_local",
     "is_lost",
     "is_on_network",
+    "local_pins",
+    "may_have_own_data",
     "name_in",
     "nodes_with",
     "own_data",
     "pinning_of",
+    "released_pins",
+    "task_keys",
     "volume_keys",
 ]
 
+LOSS_GRACE_S: Final = 30.0  # after the failover delay, so that a short outage loses no data
 _SHARED_TYPES: Final = frozenset({"nfs", "nfs4", "cifs"})  # `type` of the local driver's options
 
 
@@ -62,9 +84,9 @@ class Pinning:
 
     Attributes:
         node_id: The only possible node; None: any, so far.
-        pins: Volumes to pin to the node of the next task.
+        pins: Volumes to pin to the node of the next task: new ones, and released ones.
         is_open: The data has no node yet: one task goes first.
-        is_torn: Its volumes are on different nodes: it cannot run.
+        is_torn: It cannot run: its volumes are on different nodes, or only stale copies are left.
         is_shared: Some of its data is on a network file system: two tasks would write the same.
         verdicts: Changes of volume pins.
         notes: Remarks for users.
@@ -114,6 +136,19 @@ def volume_keys(
     return [VolumeKey(service.project, name) for name in dict.fromkeys(found)]
 
 
+def task_keys(
+    situation: Situation, service: ServiceKey, spec: ServiceSpec, slot: int
+) -> list[VolumeKey]:
+    """Return all volumes and paths whose data pins the task of a slot."""
+    own = volume_keys(situation, service, spec, slot) if slot and may_have_own_data(spec) else []
+    return [*volume_keys(situation, service, spec), *own]
+
+
+def may_have_own_data(spec: ServiceSpec) -> bool:
+    """Return whether the slots of a service may have different data."""
+    return spec.task.container.placeholders or _are_apart(spec)
+
+
 def _are_apart(spec: ServiceSpec) -> bool:
     """Return whether not all replicas may be on one node."""
     return 0 < spec.placement.replicas_per_node_max < spec.mode.replicas
@@ -144,8 +179,7 @@ def own_data(
         wanted: Its slots, with the node that holds the data which they share.
         held: Its tasks by slot.
     """
-    may_have = spec.task.container.placeholders or _are_apart(spec)
-    if not may_have or not volume_keys(situation, service, spec, 1):
+    if not may_have_own_data(spec) or not volume_keys(situation, service, spec, 1):
         return {}
     found = {}
     for slot, node_id in wanted.items():
@@ -190,34 +224,116 @@ def pinning_of(
         for pin, now in zip(before, known, strict=True)
         if pin != now
     )
-    pins = [pin for pin in known if not pin.export]
-    if spec.dray.volume_loss is VolumeLoss.ACCEPT:
-        lost = [pin for pin in pins if is_lost(situation, pin.node_id)]
-        if lost:
-            drops = tuple(VerdictDrop(pin, "it was lost with its node") for pin in lost)
-            return Pinning(is_open=True, is_torn=True, verdicts=(*drops, *moved))
-    open_keys = tuple(key for key in keys if key not in stored)
-    nodes = sorted({pin.node_id for pin in (*pins, *foreign)})
+    local = [pin for pin in known if not pin.export]
+    verdicts = (*_updated(situation, local), *moved)
+    released = released_pins(situation, service, [*local, *foreign], slot)
+    kept = [pin for pin in (*local, *foreign) if pin not in released]
+    notes = tuple(dict.fromkeys(_waiting(situation, service, kept)))
+    nodes = sorted({pin.node_id for pin in kept})
     if len(nodes) > 1:
-        return _torn(situation, service, [*pins, *foreign])
-    is_shared = len(pins) < len(known)
+        notes = (_torn(situation, service, kept), *notes)
+        return Pinning(is_torn=True, verdicts=verdicts, notes=notes)
+    renewed = {VolumeKey(pin.project, pin.volume) for pin in released}
+    open_keys = tuple(key for key in keys if key not in stored or key in renewed)
+    is_shared = len(local) < len(known)
     node_id = nodes[0] if nodes else _first_home_of(situation, items, open_keys)
+    if released:
+        empty = empty_nodes(situation, released)
+        node_id = node_id if nodes or node_id in empty else None
+        if node_id not in empty and (nodes or not _any_suits(situation, spec, empty)):
+            notes += tuple(_no_empty_node(situation, service, pin) for pin in released)
+            return Pinning(node_id, open_keys, is_torn=True, verdicts=verdicts, notes=notes)
     if node_id is None:
         is_open = bool(open_keys)
-        return Pinning(pins=open_keys, is_open=is_open, is_shared=is_shared, verdicts=moved)
+        return Pinning(pins=open_keys, is_open=is_open, is_shared=is_shared, verdicts=verdicts)
     fresh = [
-        _located(situation, VolumePin(key.project, key.volume, node_id, situation.now_unix_s))
+        _located(situation, next_pin(situation.snapshot, key, node_id, situation.now_unix_s))
         for key in open_keys
         if any(item.node_id == node_id for item in items) and _is_told(situation, node_id, key)
     ]
-    puts = tuple(VerdictPut(pin, "its task is there") for pin in fresh)
+    verdicts += tuple(VerdictPut(pin, "its task is there") for pin in fresh)
     is_shared |= any(pin.export for pin in fresh)
     if not nodes and len(fresh) == len(open_keys) and all(pin.export for pin in fresh):
-        return Pinning(is_shared=True, verdicts=(*moved, *puts))
-    made = _made(situation, pins)
-    notes = _waiting(situation, service, node_id)
-    verdicts = (*made, *moved, *puts)
+        return Pinning(is_shared=True, verdicts=verdicts)
     return Pinning(node_id, open_keys, is_shared=is_shared, verdicts=verdicts, notes=notes)
+
+
+def local_pins(situation: Situation, keys: Iterable[VolumeKey]) -> list[VolumePin]:
+    """Return the stored pins of those volumes and paths whose data is on one node."""
+    stored = situation.snapshot.volume_pins
+    pins = (_located(situation, stored[key]) for key in keys if key in stored)
+    return [pin for pin in pins if not pin.export]
+
+
+def released_pins(
+    situation: Situation, service: ServiceKey, pins: Sequence[VolumePin], slot: int = 0
+) -> list[VolumePin]:
+    """Return those of a task's pins whose volumes start empty with its next task.
+
+    Lost copies are released together or not at all: with one of them the task waits anyway.
+    """
+    removed = [pin for pin in pins if pin.is_removed and pin.project == service.project]
+    lost = [pin for pin in pins if pin not in removed and is_lost(situation, pin.node_id)]
+    is_released = all(
+        pin.project == service.project
+        and (pin.is_given_up or _is_loss_accepted(situation, service, pin, slot))
+        for pin in lost
+    )
+    return [*removed, *lost] if is_released else removed
+
+
+def _is_loss_accepted(situation: Situation, service: ServiceKey, pin: VolumePin, slot: int) -> bool:
+    if not _accepts_loss(situation, service) or _objector(situation, service, pin, slot):
+        return False
+    failover_unix_s = situation.failover_at(pin.node_id, service)
+    is_removed = not situation.is_registered(pin.node_id)
+    return is_removed or (
+        failover_unix_s is not None and situation.has_passed(failover_unix_s + LOSS_GRACE_S)
+    )
+
+
+def _accepts_loss(situation: Situation, service: ServiceKey) -> bool:
+    """Return whether the newest revision accepts; that of a rollback may be outdated."""
+    record = situation.snapshot.services.get(service)
+    return record is not None and record.spec.dray.volume_loss is VolumeLoss.ACCEPT
+
+
+def _objector(
+    situation: Situation, service: ServiceKey, pin: VolumePin, slot: int
+) -> ServiceKey | None:
+    """Return a service that does not accept the loss of a volume, or of one that goes with it."""
+    mounted = {
+        key: set(task_keys(situation, key, record.spec, slot or 1))
+        for key, record in situation.snapshot.services.items()
+        if key.project == service.project and record.spec.mode.kind not in GLOBAL_KINDS
+    }
+    volumes = {VolumeKey(pin.project, pin.volume)}
+    while sharing := sorted(key for key, keys in mounted.items() if keys & volumes):
+        for key in sharing:
+            if not _accepts_loss(situation, key):
+                return key
+            others = local_pins(situation, mounted.pop(key))
+            volumes |= {VolumeKey(other.project, other.volume) for other in others}
+    return None
+
+
+def empty_nodes(situation: Situation, pins: Collection[VolumePin]) -> frozenset[NodeId]:
+    """Return the nodes where all of these volumes would start empty."""
+    snapshot, nodes = situation.snapshot, situation.observed.nodes
+    return frozenset(
+        node_id
+        for node_id in snapshot.nodes
+        if all(may_start_empty(snapshot, nodes, pin, node_id) for pin in pins)
+    )
+
+
+def _any_suits(situation: Situation, spec: ServiceSpec, node_ids: Iterable[NodeId]) -> bool:
+    """Return whether one of these nodes takes new tasks and meets a service's conditions."""
+    return any(
+        suits(spec, situation.snapshot.nodes[node_id], node.info, has_task=True)
+        for node_id in node_ids
+        if situation.accepts_new(node_id) and (node := situation.node(node_id)) and node.info
+    )
 
 
 def nodes_with(situation: Situation, keys: Iterable[VolumeKey]) -> frozenset[NodeId] | None:
@@ -313,7 +429,7 @@ def is_local(volume: VolumeSpec) -> bool:
 
 def is_lost(situation: Situation, node_id: NodeId) -> bool:
     """Return whether a node is down or was removed, and its data with it."""
-    return situation.is_down(node_id) or not situation.is_registered(node_id)
+    return is_node_lost(situation.snapshot, situation.observed.nodes, node_id)
 
 
 def first_home(situation: Situation, items: Iterable[AssignedTask]) -> NodeId | None:
@@ -322,36 +438,67 @@ def first_home(situation: Situation, items: Iterable[AssignedTask]) -> NodeId | 
     return min(homes, key=lambda each: each.task.task_id).node_id if homes else None
 
 
-def _made(situation: Situation, pins: list[VolumePin]) -> tuple[VerdictChange, ...]:
-    """Return the changes for volumes that their node has reported for the first time."""
-    changes = []
+def _updated(situation: Situation, pins: list[VolumePin]) -> Iterator[VerdictChange]:
+    """Yield the changes of pins that follow from the reports of nodes."""
+    snapshot, nodes = situation.snapshot, situation.observed.nodes
     for pin in pins:
-        node = situation.node(pin.node_id)
-        if not pin.is_made and node is not None and pin.volume in node.volumes:
-            changes.append(VerdictPut(replace(pin, is_made=True), "its node has it"))
-    return tuple(changes)
+        node = nodes.get(pin.node_id)
+        is_reported = node is not None and pin.volume in node.volumes
+        if is_reported and not pin.is_made and not pin.is_removed:
+            yield VerdictPut(replace(pin, is_made=True), "its node has it")
+        elif pin.is_given_up and node is not None and node.condition is NodeCondition.READY:
+            yield VerdictPut(replace(pin, is_given_up=False), "its node is back")
+        elif pin.stale_copies:
+            left = [c for c in pin.stale_copies if not is_gone(snapshot, nodes, pin.volume, c)]
+            if len(left) < len(pin.stale_copies):
+                yield VerdictPut(replace(pin, stale_copies=tuple(left)), "a stale copy is gone")
 
 
-def _torn(situation: Situation, service: ServiceKey, pins: list[VolumePin]) -> Pinning:
-    where = ", ".join(f"{pin.volume} on {situation.node_name(pin.node_id)}" for pin in pins)
+def _torn(situation: Situation, service: ServiceKey, pins: list[VolumePin]) -> Note:
+    where = ", ".join(f"{pin.volume} on {node_label(situation.snapshot, pin)}" for pin in pins)
     message = f"its data is on different nodes ({where}): move it to one node, or it cannot run"
-    note = Note(f"{service.project}/{service.service}", message)
-    return Pinning(is_torn=True, notes=(note,))
+    return Note(f"{service.project}/{service.service}", message)
 
 
-def _waiting(situation: Situation, service: ServiceKey, node_id: NodeId) -> tuple[Note, ...]:
-    """Return the note of a service whose data is out of reach."""
+def _waiting(situation: Situation, service: ServiceKey, pins: list[VolumePin]) -> Iterator[Note]:
+    """Yield the notes of a service whose data is out of reach."""
     subject = f"{service.project}/{service.service}"
-    name = situation.node_name(node_id)
-    if not situation.is_registered(node_id):
-        message = f"its data was on node {name}, which was removed; `x-dray.volume_loss: accept` "
-        message += "starts without it"
-        return (Note(subject, message),)
-    if situation.is_down(node_id):
-        return (
-            Note(subject, f"its data is on node {name}, which is down: it waits for that node"),
-        )
-    if situation.is_drained(node_id):
-        message = f"its data is on node {name}, which is being drained: its tasks stay there"
-        return (Note(subject, message),)
-    return ()
+    for pin in pins:
+        if is_lost(situation, pin.node_id) and not pin.is_given_up:
+            label = volume_label(situation.snapshot, pin)
+            message = f"{service.service} needs volume {label}, {_whereabouts(situation, pin)}"
+            if _accepts_loss(situation, service):
+                other = _objector(situation, service, pin, 0)
+                message += (
+                    f"; {other.service} shares its volumes and does not accept their loss"
+                    if other
+                    else f"; it starts empty if the node stays down for {LOSS_GRACE_S:.0f} s"
+                )
+            yield Note(subject, f"{message}. Options: dray volume recover {label}")
+        elif situation.is_drained(pin.node_id):
+            name = situation.node_name(pin.node_id)
+            message = f"its data is on node {name}, which is being drained: its tasks stay there"
+            yield Note(subject, message)
+
+
+def _whereabouts(situation: Situation, pin: VolumePin) -> str:
+    if pin.is_removed:
+        return "whose current copy was removed"
+    state = "down" if situation.is_registered(pin.node_id) else "removed"
+    return f"which is on {node_label(situation.snapshot, pin)} ({state})"
+
+
+def _no_empty_node(situation: Situation, service: ServiceKey, pin: VolumePin) -> Note:
+    """Return the note of a service that may start empty, but has no node for it."""
+    snapshot = situation.snapshot
+    label = volume_label(snapshot, pin)
+    message = f"{service.service} needs volume {label}, {_whereabouts(situation, pin)}, "
+    message += "and no suitable node can start it empty"
+    stale = stale_nodes(snapshot, situation.observed.nodes, pin)
+    if stale:
+        stale.sort(key=lambda node_id: (is_lost(situation, node_id), situation.node_name(node_id)))
+        name = situation.node_name(stale[0])
+        message += f": {name} has a stale copy. Options: dray volume recover {label} --from {name}"
+        if not pin.volume.startswith("/"):
+            message += f", or dray volume rm {label} --node {name}"
+    return Note(f"{service.project}/{service.service}", message)

@@ -17,7 +17,7 @@ from dray.scheduler.planning.reconcile import (
     reconcile,
 )
 from dray.scheduler.planning.reconcile.project_removal import AGAIN_S
-from dray.scheduler.store.core.records import ProjectRecord, VolumePin
+from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from tests.builders import CountingIds, a_node, a_record, a_snapshot, a_task, an_info, node_id
 
@@ -112,10 +112,12 @@ def test_a_name_with_placeholders_stands_for_all_that_were_made_of_it() -> None:
 
 
 def test_a_node_that_was_removed_is_not_waited_for() -> None:
-    """What it had went with it."""
+    """Its copy is remembered as stale, since the host may join again."""
     snapshot = removing(pins=(replace(PIN, node_id=node_id(9)),))
-    plan = plan_of(snapshot, having(set(), set()))
-    assert [type(each) for each in plan.verdicts] == [VerdictDrop]
+    (put,) = plan_of(snapshot, having(set(), set())).verdicts
+    assert [copy.node_id for copy in put.verdict.stale_copies] == [node_id(9)]
+    plan = plan_of(removing(pins=(put.verdict,)), having(set(), set()))
+    assert [type(each) for each in plan.verdicts] == [ProjectDrop]
 
 
 def test_volumes_stay_unless_their_removal_was_asked_for() -> None:
@@ -132,3 +134,12 @@ def test_nothing_is_removed_under_a_task() -> None:
     plan = plan_of(snapshot, having({"shop_data"}, set()))
     assert plan.removals == ()
     assert not any(isinstance(each, ProjectDrop) for each in plan.verdicts)
+
+
+def test_a_stale_copy_on_a_node_that_is_away_is_remembered() -> None:
+    """The removal does not wait for it, and the next project of that name does not resume on it."""
+    pin = replace(PIN, stale_copies=(VolumeCopy(node_id(2), "n2", 1, is_made=True),))
+    (put,) = plan_of(removing(pins=(pin,)), having(set(), None)).verdicts
+    assert put.verdict == replace(pin, is_made=False, is_removed=True)
+    (drop,) = plan_of(removing(pins=(put.verdict,)), having(set(), None)).verdicts
+    assert isinstance(drop, ProjectDrop)

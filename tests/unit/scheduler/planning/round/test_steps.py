@@ -123,7 +123,7 @@ def test_a_volume_is_pinned_once_with_its_first_task() -> None:
     """Two tasks of one round share a volume: the first one pins it, and both are there."""
     actions = [a_creation(1, DATA), a_creation(2, DATA)]
     first, second = steps_of(a_world(), UP, actions, placed(2, 2), epoch=EPOCH, now_unix_s=5.0)
-    pin = VolumePin("shop", "data", node_id(2), 5.0)
+    pin = VolumePin("shop", "data", node_id(2), 5.0, node_name="n2")
     assert first.pins == ((volume_key("shop", "data"), pin),)
     assert second.pins == ()
 

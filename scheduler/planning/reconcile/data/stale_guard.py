@@ -1,0 +1,102 @@
+"""Corrects the plan of a service so that no task runs on a stale copy of its data.
+
+Slots are planned with the volumes of the revision that the service is updated to, but a task may
+keep an older one. So each task is checked here against the pins of its own revision.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from dray.model import GLOBAL_KINDS, ServiceKey, ServiceRevision
+from dray.names import NodeId
+from dray.scheduler.planning.reconcile.actions import Action, ActionReason, CreateTask, MoveTask
+from dray.scheduler.planning.reconcile.data.copies import copy_on
+from dray.scheduler.planning.reconcile.data.volumes import (
+    empty_nodes,
+    is_lost,
+    local_pins,
+    may_have_own_data,
+    released_pins,
+    task_keys,
+)
+from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.services import ServicePlan
+from dray.scheduler.planning.reconcile.slots import end_all
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
+
+__all__ = ["StaleGuard"]
+
+
+class StaleGuard:
+    """The checks of one plan."""
+
+    def __init__(self, situation: Situation) -> None:
+        """Find the projects that need them: nearly always none."""
+        self._situation = situation
+        self._projects = {
+            pin.project
+            for pin in situation.snapshot.volume_pins.values()
+            if pin.stale_copies or pin.is_removed or is_lost(situation, pin.node_id)
+        }
+        self._pins: dict[tuple[ServiceKey, ServiceRevision, int], list[VolumePin]] = {}
+
+    def correct(self, key: ServiceKey, plan: ServicePlan) -> None:
+        """End tasks on stale copies, and keep new tasks away from them."""
+        if key.project not in self._projects:
+            return
+        situation = self._situation
+        held = situation.held.get(key, {}).values()
+        stale = [item for items in held for item in items if self._is_stale(item)]
+        ending = {action.task_id for action in plan.ends}
+        is_singleton = situation.snapshot.services[key].spec.dray.singleton
+        others = [item for item in stale if item.task.task_id not in ending]
+        plan.ends += end_all(situation, others, ActionReason.STALE_DATA, is_singleton=is_singleton)
+        stale_ids = {item.task.task_id for item in stale}
+        begins = (
+            self._restricted(action)
+            for action in plan.begins
+            if not (isinstance(action, MoveTask) and action.old_task_id in stale_ids)
+        )
+        plan.begins = [action for action in begins if action is not None]
+
+    def _is_stale(self, item: AssignedTask) -> bool:
+        """Return whether a task has a stale copy, or waits for one that a user has given up."""
+        situation, slot = self._situation, item.task.slot
+        is_waiting = is_lost(situation, item.node_id) and not situation.is_given_up(item)
+        return any(
+            pin.is_given_up and is_waiting
+            if pin.node_id == item.node_id
+            else copy_on(situation.snapshot, pin, item.node_id) is not None
+            for pin in self._pins_of(slot.service_key, item.task.service_revision, slot.slot)
+        )
+
+    def _restricted(self, action: Action) -> Action | None:
+        """Return a new task with the nodes that its data allows; None: there are none."""
+        assert isinstance(action, CreateTask | MoveTask), action
+        situation, key, slot = self._situation, action.slot.service_key, action.slot.slot
+        pins = self._pins_of(key, action.service_revision, slot)
+        released = released_pins(situation, key, pins, slot)
+        homes: set[NodeId | None] = {pin.node_id for pin in pins if pin not in released}
+        homes = (homes | {action.pinned_to}) - {None}
+        home = next(iter(homes), None)
+        empty = empty_nodes(situation, released) if released else None
+        if len(homes) > 1 or (home is not None and empty is not None and home not in empty):
+            return None
+        new = (volume for volume in action.pins if volume not in situation.snapshot.volume_pins)
+        renewed = (VolumeKey(pin.project, pin.volume) for pin in released)
+        among = empty if home is None else None
+        return replace(action, pinned_to=home, pins=(*new, *renewed), among=among)
+
+    def _pins_of(self, key: ServiceKey, revision: ServiceRevision, slot: int) -> list[VolumePin]:
+        """Return the pins of the data that a slot's task of a revision mounts."""
+        record = self._situation.snapshot.service_revision(key, revision)
+        if record is None or record.spec.mode.kind in GLOBAL_KINDS:
+            return []
+        kind = (key, revision, slot if may_have_own_data(record.spec) else 0)
+        if kind not in self._pins:
+            keys = task_keys(self._situation, key, record.spec, slot)
+            self._pins[kind] = local_pins(self._situation, keys)
+        return self._pins[kind]

@@ -1,0 +1,178 @@
+"""A revert goes back to what served, for one service or for a whole apply."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.errors import FailedPrecondition
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    ConfigSpec,
+    ContentKind,
+    FileMount,
+    RevisionOutcome,
+    SecretSpec,
+    ServiceExtensions,
+    ServiceRevision,
+    VolumeLoss,
+)
+from dray.scheduler.planning.reconcile.rollback_target import with_served_origin
+from dray.scheduler.store.core.records import RolloutVerdict
+from dray.views import ChangeKind, RolloutState
+from tests.builders import a_key, a_service, a_slot, a_task
+from tests.contract.client.rig import cluster, project_of, running, with_nodes
+
+SERVED, FAILED = RevisionOutcome.SERVED, RevisionOutcome.FAILED
+
+
+async def deploy(made, client, project, *, works=True) -> None:
+    """Apply a project whose service `web` then runs, or fails."""
+    reply = await client.apply_project(project)
+    revision = next(change.revision for change in reply.services if change.service == "web")
+    task = a_task(revision, a_slot(1), revision=revision)
+    await made.assign({1: [task]})
+    made.report(running(task) if works else AttemptReport(task.task_id, 1, AttemptState.FAILED))
+    made.lead()
+
+
+def release(version, *others, config=b"", secret=b"", **changes):
+    """Return a project with `web` and other services of one version."""
+    web = a_service("web", image=f"web:{version}", **changes)
+    container = replace(
+        web.task.container,
+        configs=(FileMount("conf", "/conf"),) if config else (),
+        secrets=(FileMount("pw", "/pw"),) if secret else (),
+    )
+    web = replace(web, task=replace(web.task, container=container))
+    return replace(
+        project_of(web, *(a_service(name, image=f"{name}:{version}") for name in others)),
+        configs=(ConfigSpec("conf", "shop_conf", content=config),) if config else (),
+        secrets=(SecretSpec("pw", "shop_pw", content=secret),) if secret else (),
+    )
+
+
+def images(made) -> set[str]:
+    """Return the images that services ask for."""
+    records = made.first.mirror.snapshot.services.values()
+    return {record.spec.task.container.image.reference for record in records}
+
+
+def digest(made, kind: ContentKind) -> bytes:
+    """Return the digest of the project's only config, or secret."""
+    (ref,) = (r for r in made.first.mirror.snapshot.projects["shop"].contents if r.kind is kind)
+    return ref.digest
+
+
+async def test_a_revert_skips_a_failed_release_which_history_marks() -> None:
+    """So does an automatic rollback."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        for version in ("1", "bad", "3"):
+            await deploy(made, client, release(version), works=version != "bad")
+        kept = (await client.list_revisions("shop", "web")).revisions
+        assert [record.outcome for record in kept] == [SERVED, FAILED, SERVED]
+        two, three = ServiceRevision(2), ServiceRevision(3)
+        rollout = RolloutVerdict(a_key("web"), RolloutState.RUNNING, two, three)
+        assert with_served_origin(made.first.mirror.snapshot, rollout).from_revision == 1
+        await client.revert_service("shop", "web")
+        assert images(made) == {"web:1"}
+
+
+async def test_a_release_that_never_got_a_task_is_skipped() -> None:
+    """It waited for a migration, for example, while the old task served."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release("1"))
+        await client.apply_project(release("waiting"))
+        await deploy(made, client, release("3"))
+        await client.revert_service("shop", "web")
+        assert images(made) == {"web:1"}
+
+
+async def test_without_an_earlier_release_that_served_a_revert_is_refused() -> None:
+    """The healthy service stays; a number still deploys the failed one."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release("bad"), works=False)
+        await deploy(made, client, release("2"))
+        with pytest.raises(FailedPrecondition, match="has served"):
+            await client.revert_service("shop", "web")
+        with pytest.raises(FailedPrecondition, match="has served"):
+            await client.revert_project("shop")
+        assert images(made) == {"web:2"}
+        await client.revert_service("shop", "web", 1)
+        assert images(made) == {"web:bad"}
+
+
+async def test_the_last_release_that_served_is_not_pruned() -> None:
+    """However many failed ones follow it."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release("1"))
+        for number in range(made.first.mirror.snapshot.cluster.limits.revisions_max + 2):
+            await deploy(made, client, release(f"bad{number}"), works=False)
+        await deploy(made, client, release("good"))
+        await client.apply_project(release("good", "other"))  # forgets the undo of that apply
+        await client.scale_services("shop", {"other": 2})
+        await client.revert_service("shop", "web")
+        assert "web:1" in images(made)
+
+
+@pytest.mark.parametrize("how", ["service", "number", "project"])
+async def test_a_revert_does_not_bring_accept_back(how: str) -> None:
+    """The rest of the revision comes back."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        lossy = ServiceExtensions(volume_loss=VolumeLoss.ACCEPT)
+        await deploy(made, client, release("1", dray=lossy))
+        await deploy(made, client, release("2"))
+        if how == "project":
+            await client.revert_project("shop")
+        else:
+            await client.revert_service("shop", "web", 1 if how == "number" else None)
+        assert images(made) == {"web:1"}
+        spec = made.first.mirror.snapshot.services[a_key("web")].spec
+        assert spec.dray.volume_loss is VolumeLoss.WAIT
+
+
+async def test_a_whole_apply_is_undone_but_its_secrets_stay() -> None:
+    """The failed apply that it corrected goes with it; scaling since then stays."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release("1", "old", config=b"one", secret=b"a"))
+        config = digest(made, ContentKind.CONFIG)
+        await deploy(made, client, release("bad", "old", config=b"bad", secret=b"a"), works=False)
+        third = release("3", "new", config=b"three", secret=b"b")
+        await client.apply_project(third, remove_absent_services=True)
+        secret = digest(made, ContentKind.SECRET)
+        for replicas in (3, 4):  # each write deletes what is no longer needed
+            await client.scale_services("shop", {"web": replicas})
+        reply = await client.revert_project("shop")
+        assert {change.service: change.kind for change in reply.services} == {
+            "new": ChangeKind.REMOVED,
+            "old": ChangeKind.CREATED,
+            "web": ChangeKind.REPLACED,
+        }
+        assert (images(made), reply.kept_secrets) == ({"web:1", "old:1"}, ("pw",))
+        assert digest(made, ContentKind.CONFIG) == config
+        assert digest(made, ContentKind.SECRET) == secret
+        snapshot = made.first.mirror.snapshot
+        assert any(config.hex() in key for key in snapshot.contents)
+        assert snapshot.services[a_key("web")].spec.mode.replicas == 4
+        with pytest.raises(FailedPrecondition, match="no earlier release"):
+            await client.revert_project("shop")
+
+
+async def test_an_apply_that_cannot_be_undone_whole_changes_nothing() -> None:
+    """The earlier release needs a secret that is gone."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release("1", "api", secret=b"a"))
+        await deploy(made, client, release("2", "api"))
+        await client.apply_project(release("2", "api"))  # no task uses the secret any more
+        with pytest.raises(FailedPrecondition, match="can no longer run"):
+            await client.revert_project("shop")
+        assert images(made) == {"web:2", "api:2"}
