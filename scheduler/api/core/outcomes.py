@@ -55,7 +55,10 @@ class Outcomes:
         """Return the newest revision of a service with its outcome so far."""
         key = ServiceKey(newest.project, newest.spec.name)
         if key not in self._judged:
-            self._judged[key] = replace(newest, outcome=self._outcome(key, newest))
+            outcome = self._outcome(key, newest)
+            if outcome is RevisionOutcome.NEVER_SERVED and self._is_blocked(newest):
+                outcome = RevisionOutcome.FAILED
+            self._judged[key] = replace(newest, outcome=outcome)
         return self._judged[key]
 
     def history(self, newest: ServiceRecord) -> list[ServiceRecord]:
@@ -89,13 +92,14 @@ class Outcomes:
         is_proven = previous is not None and previous.outcome is RevisionOutcome.SERVED
         if is_proven and _runs(snapshot, ServiceRevision(record.revision - 1), record):
             return RevisionOutcome.SERVED
-        outcome = RevisionOutcome.UNKNOWN if self._observe is None else self._observe(record)
-        needed = (ServiceKey(key.project, each.service) for each in record.spec.depends_on)
-        if outcome is RevisionOutcome.NEVER_SERVED and any(
-            any(self._exit_codes(job)) for job in needed
-        ):
-            return RevisionOutcome.FAILED
-        return outcome
+        return RevisionOutcome.UNKNOWN if self._observe is None else self._observe(record)
+
+    def _is_blocked(self, record: ServiceRecord) -> bool:
+        """Return whether a service that a revision depends on has failed, such as a migration."""
+        services = self._snapshot.services
+        keys = (ServiceKey(record.project, each.service) for each in record.spec.depends_on)
+        outcomes = (self._outcome(key, services[key]) for key in keys if key in services)
+        return RevisionOutcome.FAILED in outcomes
 
     def _exit_codes(self, key: ServiceKey) -> list[int]:
         """Return how the slots of a job's newest revision have ended; empty for other services."""

@@ -71,7 +71,9 @@ class Explanations:
             scaling=state.memory.scaling.get(key) if state.memory else None,
             job=await asyncio.to_thread(job_of, state, key),
         )
-        return Answer(reply, state, planned.warnings)
+        problems = "\n".join(service.problems)
+        warnings = (each for each in planned.warnings if each.split(": ", 1)[-1] not in problems)
+        return Answer(reply, state, tuple(warnings))
 
     async def _restart(self, state: State, task: Task, lines_max: int) -> RestartExplanation:
         """Return the attempts and last lines of a task that does not stay up."""

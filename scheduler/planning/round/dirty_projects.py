@@ -51,6 +51,7 @@ _Node: TypeAlias = tuple[
     bool,
     bool,
     bool,
+    bool,
 ]
 _NOBODY: Mapping[TaskId, AttemptReport] = {}
 
@@ -221,7 +222,19 @@ def _node(snapshot: Snapshot, observed: Observed, node_id: NodeId) -> _Node:
     node = observed.nodes.get(node_id)
     record = snapshot.nodes[node_id]
     if node is None:
-        return (record, None, None, False, False, frozenset(), frozenset(), False, False, False)
+        return (
+            record,
+            None,
+            None,
+            False,
+            False,
+            frozenset(),
+            frozenset(),
+            False,
+            False,
+            False,
+            False,
+        )
     return (
         record,
         node.condition,
@@ -233,6 +246,7 @@ def _node(snapshot: Snapshot, observed: Observed, node_id: NodeId) -> _Node:
         bool(node.unread),
         node.has_lapsed,
         node.is_catching_up,
+        node.has_all_volumes,
     )
 
 

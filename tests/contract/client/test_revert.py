@@ -12,6 +12,8 @@ from dray.model import (
     AttemptState,
     ConfigSpec,
     ContentKind,
+    Dependency,
+    DependencyCondition,
     FileMount,
     RevisionOutcome,
     SecretSpec,
@@ -40,7 +42,7 @@ async def deploy(made, client, project, *, works=True) -> None:
 
 def release(version, *others, config=b"", secret=b"", **changes):
     """Return a project with `web` and other services of one version."""
-    web = a_service("web", image=f"web:{version}", **changes)
+    web = replace(a_service("web", image=f"web:{version}"), **changes)
     container = replace(
         web.task.container,
         configs=(FileMount("conf", "/conf"),) if config else (),
@@ -90,6 +92,20 @@ async def test_a_release_that_never_got_a_task_is_skipped() -> None:
         await deploy(made, client, release("3"))
         await client.revert_service("shop", "web")
         assert images(made) == {"web:1"}
+
+
+async def test_a_release_whose_migration_failed_is_marked_as_failed() -> None:
+    """Its own tasks never started."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        needs = (Dependency("migrate", DependencyCondition.COMPLETED),)
+        await client.apply_project(release("bad", "migrate", depends_on=needs))
+        task = a_task(1, replace(a_slot(1), service="migrate"))
+        await made.assign({1: [task]})
+        made.report(AttemptReport(task.task_id, 1, AttemptState.FAILED))
+        made.lead()
+        await client.apply_project(release("2", "migrate", depends_on=needs))
+        assert (await client.list_revisions("shop", "web")).revisions[1].outcome is FAILED
 
 
 async def test_without_an_earlier_release_that_served_a_revert_is_refused() -> None:

@@ -22,6 +22,7 @@ from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.views import StoredVolume
 
 __all__ = [
+    "RECOVER_COMMAND",
     "Nodes",
     "copy_on",
     "current_copy",
@@ -36,6 +37,7 @@ __all__ = [
     "without_copy",
 ]
 
+RECOVER_COMMAND: Final = "dray volume recover"  # named by each note about a lost volume
 COPIES_MAX: Final = 64  # recorded for one volume; older ones are known only by reports
 Nodes: TypeAlias = Mapping[NodeId, NodeObservation]
 

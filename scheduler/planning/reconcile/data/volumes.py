@@ -40,6 +40,7 @@ from dray.names import NodeId
 from dray.scheduler.planning.placement.constraints.eligibility import suits
 from dray.scheduler.planning.reconcile.actions import Note, VerdictChange, VerdictPut
 from dray.scheduler.planning.reconcile.data.copies import (
+    RECOVER_COMMAND,
     is_gone,
     is_node_lost,
     may_start_empty,
@@ -474,7 +475,7 @@ def _waiting(situation: Situation, service: ServiceKey, pins: list[VolumePin]) -
                     if other
                     else f"; it starts empty if the node stays down for {LOSS_GRACE_S:.0f} s"
                 )
-            yield Note(subject, f"{message}. Options: dray volume recover {label}")
+            yield Note(subject, f"{message}. Options: {RECOVER_COMMAND} {label}")
         elif situation.is_drained(pin.node_id):
             name = situation.node_name(pin.node_id)
             message = f"its data is on node {name}, which is being drained: its tasks stay there"
@@ -498,7 +499,7 @@ def _no_empty_node(situation: Situation, service: ServiceKey, pin: VolumePin) ->
     if stale:
         stale.sort(key=lambda node_id: (is_lost(situation, node_id), situation.node_name(node_id)))
         name = situation.node_name(stale[0])
-        message += f": {name} has a stale copy. Options: dray volume recover {label} --from {name}"
+        message += f": {name} has a stale copy. Options: {RECOVER_COMMAND} {label} --from {name}"
         if not pin.volume.startswith("/"):
             message += f", or dray volume rm {label} --node {name}"
     return Note(f"{service.project}/{service.service}", message)
