@@ -19,6 +19,7 @@ from dray.cli.views.text import (
     slots_text,
     word,
 )
+from dray.images import short_digests
 from dray.revisions import has_served
 
 if TYPE_CHECKING:
@@ -272,7 +273,7 @@ class HistoryView:
                     str(each.revision),
                     age(each.created_unix_s, self.now_s),
                     each.by,
-                    each.spec.task.container.image.reference,
+                    short_digests(each.spec.pinned_image.reference),
                     str(each.spec.mode.replicas),
                     ", ".join(self._notes(each)),
                 )
@@ -330,6 +331,7 @@ class HistoryView:
                 "created": instant(each.created_unix_s),
                 "by": each.by,
                 "image": each.spec.task.container.image.reference,
+                "image_digest": each.spec.image_pin.digest if each.spec.image_pin else None,
                 "mode": word(each.spec.mode.kind),
                 "replicas": each.spec.mode.replicas,
                 "reverted_from": each.reverted_from,
