@@ -1,10 +1,11 @@
 """Measures the loading of Compose files: time and memory. Prints JSON.
 
-`python -m benchmarks.compose [--runs N] [--services N] [--corpus FOLDER]`
+`python -m benchmarks.compose [--runs N] [--services N] [--corpus FOLDER] [--scaling]`
 
 A generated project, in CPU time of one process; beside it, in the same rounds, what PyYAML alone
 needs to parse the same text. A corpus is a folder with `cases.json` and `cases/`; it is loaded
-whole, once.
+whole, once. `--scaling` loads small services of several shapes, 1,000 and 10,000 of each: a ratio
+near 10 is linear.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import resource
 import statistics
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -42,6 +44,11 @@ SERVICE: Final = """
       update_config: {{parallelism: 1, order: start-first}}
 """
 TAIL: Final = "\nvolumes: {data: }\nnetworks: {front: , back: {internal: true}}\n"
+SHAPES: Final = {
+    "plain": "  s{number}: {{image: app}}\n",
+    "host port": "  s{number}: {{image: a, ports: [{{target: 80, published: 80, mode: host}}]}}\n",
+    "refused": "  s{number}: {{image: app, cpu_shares: 1, x-dray: {{priority: 1}}}}\n",
+}
 
 
 class OneFile:
@@ -91,6 +98,24 @@ def measure(text: str, runs: int) -> dict[str, list[float]]:
     return times
 
 
+def measure_scaling() -> dict[str, dict[str, float]]:
+    """Return for each shape the CPU time of 1,000 and of 10,000 services, and their ratio."""
+    request = LoadRequest(("/p/compose.yaml",))
+    results = {}
+    for name, shape in SHAPES.items():
+        times = []
+        for count in (1_000, 10_000):
+            text = "services:\n" + "".join(shape.format(number=number) for number in range(count))
+            times.append(cpu_ms(partial(load, request, OneFile(text.encode()))))
+        small, large = times
+        results[name] = {
+            "1000": round(small),
+            "10000": round(large),
+            "ratio": round(large / small, 1),
+        }
+    return results
+
+
 def measure_corpus(folder: Path) -> dict[str, object]:
     """Return how long all files of a corpus take in one process, and its peak memory."""
     names = [case["file"] for case in json.loads((folder / "cases.json").read_text())]
@@ -112,6 +137,7 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=15)
     parser.add_argument("--services", type=int, default=100)
     parser.add_argument("--corpus", type=Path)
+    parser.add_argument("--scaling", action="store_true")
     given = parser.parse_args()
     text = project_text(given.services)
     times = measure(text, given.runs)
@@ -126,6 +152,8 @@ def main() -> None:
             for name, each in times.items()
         },
     }
+    if given.scaling:
+        shown["scaling_cpu_ms"] = measure_scaling()
     if given.corpus:
         shown["corpus"] = measure_corpus(given.corpus)
     print(json.dumps(shown, indent=2))

@@ -249,9 +249,9 @@ def _file_values(environ: Mapping[str, str]) -> dict[str, tuple[Any, str]]:
 
 
 def _parsed(path: Path, content: bytes) -> dict[str, Any]:
-    import tomllib
+    from dray.toml_text import parse_toml
 
     try:
-        return tomllib.loads(content.decode("utf-8"))
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+        return parse_toml(content)
+    except ValueError as error:
         raise UsageError(f"{path} is not TOML: {error}") from error

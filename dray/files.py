@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
+import select
 import stat
 from pathlib import Path
 from typing import Final
@@ -12,29 +14,45 @@ from dray.errors import DrayError, ErrorCode
 
 __all__ = ["STANDARD_INPUT", "DiskFiles"]
 
-STANDARD_INPUT: Final = "/dev/stdin"  # the one pipe that is read, once
+STANDARD_INPUT: Final = "/dev/stdin"
 
 _FORBIDDEN: Final = frozenset({errno.EACCES, errno.EPERM})
+_WRITER_TIMEOUT_MS: Final = 1000  # for a program to open a named pipe for writing
+# What standard input and `<(command)` held, by inode. A process can read them only once, and a
+# second load, as by `dray up --watch`, must not find them empty.
+_ANONYMOUS_PIPES: Final[dict[tuple[int, int], bytes]] = {}
 
 
 class DiskFiles:
     """The disk as the Compose loader sees it (`dray.compose.FileSystem`)."""
 
+    def __init__(self) -> None:
+        """Start with no pipe read."""
+        self._streams: dict[tuple[int, int], bytes] = {}
+
     def read(self, path: str, bytes_max: int) -> bytes | None:
         """Return a file's content, at most `bytes_max` + 1 bytes of it, or None if there is none.
 
         Raises:
-            DrayError: It is there and cannot be read (a folder, no permission, a pipe).
+            DrayError: It is there and cannot be read (a directory, no permission, a device).
+                Pipes and /dev/null are read.
         """
         if "\0" in path:
             return None  # no file has such a name
         file = Path(path)
         try:
-            # To open a pipe could take forever.
-            if path != STANDARD_INPUT and not stat.S_ISREG(file.stat().st_mode):
+            status = file.stat()
+            if stat.S_ISREG(status.st_mode) or os.path.samestat(status, os.stat(os.devnull)):
+                with file.open("rb") as stream:
+                    return stream.read(bytes_max + 1)
+            if path != STANDARD_INPUT and not stat.S_ISFIFO(status.st_mode):
                 raise DrayError(f"{path} is not a file", code=ErrorCode.INVALID_ARGUMENT)
-            with file.open("rb") as stream:
-                return stream.read(bytes_max + 1)
+            is_anonymous = stat.S_ISFIFO(status.st_mode) and not file.resolve().exists()
+            known = _ANONYMOUS_PIPES if is_anonymous else self._streams
+            key = (status.st_dev, status.st_ino)
+            if key not in known:
+                known[key] = _read_stream(path, bytes_max + 1)
+            return known[key][: bytes_max + 1]
         except (FileNotFoundError, NotADirectoryError):
             return None
         except OSError as error:
@@ -48,3 +66,24 @@ class DiskFiles:
     def exists(self, path: str) -> bool:
         """Return whether there is a file or folder of that name; False when that is hidden."""
         return os.path.exists(path)
+
+
+def _read_stream(path: str, size_bytes: int) -> bytes:
+    """Read a pipe or a terminal to its end; a writer may take as long as it needs.
+
+    Raises:
+        DrayError: It is a named pipe that no program has opened for writing.
+    """
+    # A blocking open would wait for a writer forever.
+    with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as stream:
+        descriptor, first = stream.fileno(), b""
+        poller = select.poll()
+        poller.register(descriptor, select.POLLIN)
+        if not poller.poll(_WRITER_TIMEOUT_MS):
+            with contextlib.suppress(BlockingIOError):  # there is a writer, and no data yet
+                first = os.read(descriptor, 1)
+                if not first:
+                    message = f"{path} is not a file but a pipe that nothing writes to"
+                    raise DrayError(message, code=ErrorCode.INVALID_ARGUMENT)
+        os.set_blocking(descriptor, True)
+        return first + stream.read(size_bytes - len(first))

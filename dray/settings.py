@@ -19,7 +19,6 @@ import argparse
 import difflib
 import enum
 import os
-import tomllib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -50,6 +49,7 @@ from dray.errors import DrayError, InvalidRequest
 from dray.log import LogFormat, LogLevel
 from dray.model import StringMap, string_map
 from dray.tls import TlsFiles
+from dray.toml_text import parse_toml
 from dray.units import format_bytes, format_duration, parse_bytes, parse_duration
 
 __all__ = [
@@ -376,8 +376,8 @@ class DaemonSettings(BaseSettings):
         if len(content) > CONFIG_BYTES_MAX:
             raise InvalidRequest(f"{path} is larger than {CONFIG_BYTES_MAX} bytes")
         try:
-            values = tomllib.loads(content.decode("utf-8"))
-        except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+            values = parse_toml(content)
+        except ValueError as error:
             raise InvalidRequest(f"{path} is not TOML: {error}") from error
         _refuse_unknown(values, cls.model_fields, str(path))
         return values

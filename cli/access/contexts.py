@@ -181,10 +181,10 @@ def check_name(name: str) -> None:
 
 
 def _parsed(name: str, path: Path, content: bytes) -> SavedContext:
-    import tomllib
+    from dray.toml_text import parse_toml
 
     try:
-        values: dict[str, Any] = tomllib.loads(content.decode())
+        values: dict[str, Any] = parse_toml(content)
         ends = values["ends"]
         return SavedContext(
             name,

@@ -61,7 +61,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     reading = read_project(request, files)
     canonical = reading.canonical
     if canonical is None or (reading.problems and not request.interpolate):
-        return _refuse(reading.problems.sorted(), context)
+        return _refuse(reading.sorted_problems(), context)
     if request.interpolate:
         is_full = given.check or given.quiet
         says_ignored = not given.quiet and (given.check or request.allow_ignored)
@@ -95,10 +95,9 @@ def _check(
     What dray cannot carry out does not keep a project from being shown: `--check` and `--quiet` are
     about it.
     """
-    from dray.compose.loading import problems_of, refusals_of
-    from dray.compose.project import to_project
+    from dray.compose.loading import problems_of, project_of, refusals_of
 
-    projected = to_project(canonical, allow_ignored=request.allow_ignored)
+    projected = project_of(reading, request)
     if problems := problems_of(reading, projected):
         status = _refuse(problems, context)
         if is_full:
@@ -110,6 +109,12 @@ def _check(
     for problem in projected.ignored if says_ignored else ():
         context.warn(f"ignored: {problem}")
     refused = refusals_of(projected) if is_full else ()
+    if is_full and not refused:
+        from dray.cli.compose.offline_checks import mount_warnings, request_refusals
+
+        refused = request_refusals(projected.project, canonical)
+        for problem in mount_warnings(projected.project, canonical, request):
+            context.warn(f"warning: unless the service runs on this machine: {problem}")
     _list_refusals(refused, context)
     return ExitCode.REFUSED if refused else ExitCode.CONVERGED
 

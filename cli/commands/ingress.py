@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import argparse
+from codecs import BOM_UTF8
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -87,7 +88,7 @@ def _acme(given: argparse.Namespace) -> Acme:
         raise UsageError(f"{url!r} is not the address of an ACME server", hint="write https://…")
     if given.acme_authority is not None:
         try:
-            authority = given.acme_authority.read_text("ascii")
+            authority = given.acme_authority.read_bytes().removeprefix(BOM_UTF8).decode("ascii")
         except (OSError, ValueError) as error:
             raise UsageError(f"cannot read {given.acme_authority}: {error}") from error
         if "BEGIN CERTIFICATE" not in authority:

@@ -21,6 +21,7 @@ __all__ = ["NAMES", "load_request"]
 
 NAMES: Final = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 _OVERRIDES: Final = tuple(name.replace(".y", ".override.y") for name in NAMES)
+_STREAMS: Final = (STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")  # they are in no project directory
 
 
 def load_request(
@@ -55,7 +56,7 @@ def load_request(
             raise UsageError(
                 f"there is no {NAMES[0]} in {base} or above it", hint="name a Compose file with -f"
             )
-    if "-" in named:
+    if "-" in named or named[0].startswith(_STREAMS):
         named = [STANDARD_INPUT if path == "-" else path for path in named]
         directory = directory or folder
     profiles = given.profiles or [
@@ -83,7 +84,8 @@ def _with_env_files(
     added: dict[str, str] = {}
     for path in named or [os.path.join(base, ".env")]:
         whole = _absolute(folder, path)
-        content = files.read(whole, ENV_BYTES_MAX) if files.exists(whole) else None
+        is_file = files.exists(whole) and not files.exists(f"{whole}/.")
+        content = files.read(whole, ENV_BYTES_MAX) if is_file else None
         if content is None or len(content) > ENV_BYTES_MAX:
             continue  # the loader says what is wrong with it
         try:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import tomllib
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -11,6 +10,7 @@ from typing import Any, Final
 from dray.atomic_files import write_file
 from dray.cli.machine.layout import Layout
 from dray.errors import FailedPrecondition
+from dray.toml_text import decode_toml, parse_toml
 
 __all__ = ["drop_variables", "unit_variables", "write_settings"]
 
@@ -38,10 +38,10 @@ def write_settings(layout: Layout, program: str, verb: str, settings: Mapping[st
         DrayError: The disk is full or broken.
     """
     file = layout.settings / f"{program}.toml"
-    old = _read(file)
+    old, values = _read_toml(file)
     kept = {
         name: _written(value)
-        for name, value in _parsed(file, old).items()
+        for name, value in values.items()
         if name not in settings and name not in _OUTDATED[program]
     }
     # Texts and lists are the same in TOML and JSON.
@@ -92,10 +92,14 @@ def _read(file: Path) -> str:
         return ""
 
 
-def _parsed(file: Path, text: str) -> dict[str, Any]:
+def _read_toml(file: Path) -> tuple[str, dict[str, Any]]:
+    """Return the text and the values of a settings file; nothing without one."""
     try:
-        return tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
+        content = file.read_bytes()
+        return decode_toml(content), parse_toml(content)
+    except FileNotFoundError:
+        return "", {}
+    except ValueError as error:
         raise FailedPrecondition(f"{file} is not TOML: {error}", hint="correct it first") from error
 
 

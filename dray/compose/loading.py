@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 from dray.compose.canonical.config import Reading, read_project
 from dray.compose.project import Projected, to_project
 from dray.compose.types import FileSystem, Loaded, LoadRequest, Position, Problem, Rejected
 
-__all__ = ["load", "problems_of", "refusals_of"]
+__all__ = ["load", "problems_of", "project_of", "refusals_of"]
 
 _NOWHERE: Final = Position("", 0, 0)
 
@@ -25,13 +26,8 @@ def load(request: LoadRequest, files: FileSystem) -> Loaded | Rejected:
     reading = read_project(request, files)
     canonical = reading.canonical
     if canonical is None or (reading.problems and not request.interpolate):
-        return Rejected(reading.problems.sorted())
-    projected = to_project(
-        canonical,
-        allow_ignored=request.allow_ignored,
-        awaited=canonical.awaited,
-        is_stack=canonical.is_stack,
-    )
+        return Rejected(reading.sorted_problems())
+    projected = project_of(reading, request)
     if problems := problems_of(reading, projected):
         return Rejected(problems)
     return Loaded(
@@ -46,6 +42,25 @@ def load(request: LoadRequest, files: FileSystem) -> Loaded | Rejected:
     )
 
 
+def project_of(reading: Reading, request: LoadRequest) -> Projected:
+    """Convert what was read, for `load` and for `dray config` alike."""
+    canonical, redact = reading.canonical, reading.redactor.redact
+    assert canonical is not None
+    projected = to_project(
+        canonical,
+        allow_ignored=request.allow_ignored,
+        awaited=canonical.awaited,
+        is_stack=canonical.is_stack,
+    )
+    return replace(
+        projected,
+        refusals=redact(projected.refusals),
+        faults=redact(projected.faults),
+        ignored=redact(projected.ignored),
+        problems=redact(projected.problems),
+    )
+
+
 def problems_of(reading: Reading, projected: Projected) -> tuple[Problem, ...]:
     """Return everything that is wrong with files that are rejected; nothing if they are not.
 
@@ -56,7 +71,7 @@ def problems_of(reading: Reading, projected: Projected) -> tuple[Problem, ...]:
     if not problems and not projected.problems:
         return ()
     problems.add_later((*projected.problems, *projected.faults))
-    return problems.sorted()
+    return reading.sorted_problems()
 
 
 def refusals_of(projected: Projected) -> tuple[Problem, ...]:

@@ -5,14 +5,22 @@ from __future__ import annotations
 import posixpath
 import re
 from collections import UserDict
-from collections.abc import Mapping
+from collections.abc import Mapping, MutableMapping
 from typing import Final
 
-from dray.compose.parse.dotenv import ENV_BYTES_MAX, BadEnvFile, parse_env, parse_raw_env
+from dray.compose.parse.dotenv import ENV_BYTES_MAX, BadEnvFile, EnvReport, parse_env, parse_raw_env
 from dray.compose.parse.interpolate import Lookup, interpolate_tree
+from dray.compose.parse.redaction import Redactor
 from dray.compose.parse.tree import Keys, Map, Mark, Problems, Refused, Unread
 from dray.compose.parse.yaml_text import TOO_MANY, TOO_MANY_HINT, Budget, Document, read_documents
-from dray.compose.types import COMPOSE_BYTES_MAX, FileSystem, LoadRequest
+from dray.compose.types import (
+    COMPOSE_BYTES_MAX,
+    PROBLEMS_MAX,
+    FileSystem,
+    LoadRequest,
+    Position,
+    Problem,
+)
 from dray.errors import DrayError
 
 __all__ = ["FILES_MAX", "Session", "WithoutEnvFile"]
@@ -21,6 +29,8 @@ __all__ = ["FILES_MAX", "Session", "WithoutEnvFile"]
 # named "~" in the project.
 HOMELESS: Final = "/nonexistent"
 FILES_MAX: Final = 10_000  # files of one project; with an env file a service it is soon thousands
+# Bytes of all files, each as often as it is named: more than a cluster takes of one project.
+READ_BYTES_MAX: Final = 536_870_912
 _FORMATS: Final = {"": parse_env, ".env": parse_env, "raw": parse_raw_env}
 
 
@@ -38,6 +48,8 @@ class Session:
         without_env_file: The environment if the project's `.env` is malformed.
         project_name: The project's name, once it is known.
         jobs: Names of the services that files have under `jobs:`.
+        env_warnings: Values of env files that refer to variables which are not set.
+        redactor: Knows where confidential values were used.
         local_sources: Bind mount sources that were written relative to this machine.
     """
 
@@ -55,12 +67,20 @@ class Session:
         self.without_env_file: WithoutEnvFile | None = None
         self.local_sources: set[str] = set()
         self._user_directories: set[str] = set()  # values of $HOME and $PWD, once they are used
+        self.env_warnings: dict[Problem, None] = {}
+        self.redactor = Redactor(name for name, _ in request.environment)
         self._files = files
+        self._read_bytes = 0
+        self._peeked: dict[tuple[str, int], bytes | None] = {}
         self._documents: dict[str, list[Document]] = {}
 
     def exists(self, path: str) -> bool:
         """Return whether there is a file or folder of that name."""
         return _is_proper(path) and self._files.exists(path)
+
+    def is_file(self, path: str) -> bool:
+        """Return whether something other than a directory is there: `.env` may be a virtualenv."""
+        return self.exists(path) and not self.exists(f"{path}/.")
 
     def read(self, path: str, bytes_max: int, mark: Mark | None, where: Keys | str) -> bytes | None:
         """Return a file's content, or None after recording why it cannot be read."""
@@ -82,16 +102,39 @@ class Session:
         elif len(content) > bytes_max:
             self.problems.add(mark, where, f"{path} is larger than {bytes_max:,} bytes")
             return None
+        self._count_bytes(len(content or b""), mark, where)
         return content
 
+    def _count_bytes(self, size_bytes: int, mark: Mark | None, where: Keys | str) -> None:
+        self._read_bytes += size_bytes
+        if self._read_bytes > READ_BYTES_MAX:
+            message = f"the project's files have more than {READ_BYTES_MAX:,} bytes, with repeats"
+            self.problems.add(mark, where, message, TOO_MANY_HINT)
+            raise Refused
+
+    def measure(self, path: str, bytes_max: int) -> tuple[int, int]:
+        """Return the lines and bytes of a file that is read later; zeros if it cannot be read."""
+        try:
+            content = (self._files.read(path, bytes_max) if _is_proper(path) else None) or b""
+        except DrayError:
+            return 0, 0
+        return max(content.count(b"\n"), content.count(b"\r")), len(content)
+
     def peek(self, path: str, bytes_max: int) -> bytes | None:
-        """Return a file's content, or None if it is not there, not readable or too large."""
+        """Return a file's content, or None if it is not there, not readable or too large.
+
+        Raises:
+            Refused: The project has read too much.
+        """
         if not _is_proper(path) or len(self.used_files) >= FILES_MAX:
             return None
-        try:
-            content = self._files.read(path, bytes_max)
-        except DrayError:
-            return None
+        if (path, bytes_max) not in self._peeked:
+            try:
+                self._peeked[path, bytes_max] = self._files.read(path, bytes_max)
+            except DrayError:
+                return None
+        content = self._peeked[path, bytes_max]
+        self._count_bytes(len(content or b""), None, "")
         if content is None or len(content) > bytes_max:
             return None
         self.used_files[path] = None
@@ -123,10 +166,16 @@ class Session:
         return self._documents[path]
 
     def interpolate(self, tree: Map, environment: Mapping[str, str]) -> None:
-        """Replace the variables of a document, in place."""
+        """Replace the variables of a document, in place.
 
-        def lookup(name: str) -> str | None:
+        Raises:
+            Refused: Their values make the project too large.
+        """
+
+        def lookup(name: str, mark: Mark | None, path: Keys) -> str | None:
             value = environment.get(name)
+            self.redactor.note_variable(mark, name, value or "")
+            self.spend(0, mark, path, len(value or ""))
             if name in ("HOME", "PWD") and value and value.strip("/"):
                 self._user_directories.add(value.rstrip("/") + "/")
             return value
@@ -137,20 +186,20 @@ class Session:
         """Return whether a path begins with `$HOME` or `$PWD`, if the files use that variable."""
         return f"{path}/".startswith(tuple(self._user_directories))
 
-    def spend(self, values: int, mark: Mark | None, where: Keys | str) -> None:
-        """Count values that a file, an alias or `extends` adds.
+    def spend(self, values: int, mark: Mark | None, where: Keys | str, characters: int = 0) -> None:
+        """Count values and characters that `extends`, a variable or a range adds.
 
         Raises:
             Refused: There are too many.
         """
-        if not self.budget.spend(values):
+        if not self.budget.spend(values, characters):
             self.problems.add(mark, where, TOO_MANY, TOO_MANY_HINT)
             raise Refused
 
     def env_file(
         self,
         path: str,
-        variables: dict[str, str],
+        variables: MutableMapping[str, str],
         lookup: Lookup,
         mark: Mark | None = None,
         where: Keys | str = "",
@@ -166,11 +215,24 @@ class Session:
         if content is None:
             return False
         try:
-            parse(content, variables, lookup)
+            report = parse(content, variables, lookup)
         except BadEnvFile as error:
             self.problems.add((path, error.line, 1), "", error.message)
             return False
+        self._note_env_report(path, report)
         return True
+
+    def _note_env_report(self, path: str, report: EnvReport) -> None:
+        self.spend(0, (path, 1, 1), "", report.growth)
+        for line, key, name in report.unset[: max(PROBLEMS_MAX - len(self.env_warnings), 0)]:
+            variable = f"the variable {name}" if name else "the variable after a $ in its value"
+            warning = Problem(
+                Position(path, line, 1),
+                key,
+                f"{variable} is not set: an empty text is used",
+                "set it, or put the value in single quotes to keep the dollar sign",
+            )
+            self.env_warnings[warning] = None
 
     def with_default_env_file(
         self, environment: Mapping[str, str], path: str
@@ -185,11 +247,12 @@ class Session:
             raise Unread
         added: dict[str, str] = {}
         try:
-            parse_env(content, added, environment.get)
+            report = parse_env(content, added, environment.get)
         except BadEnvFile as error:
             mark = path, error.line, 1
             self.without_env_file = WithoutEnvFile(environment, mark, error.message, content)
             return self.without_env_file
+        self._note_env_report(path, report)
         return added | dict(environment)
 
     def with_env_files(

@@ -21,7 +21,7 @@ from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import Lab
 from tests.lab.etcd import EtcdCluster
 
-# For the records of jobs, routes, scaling and shared environments.
+# For the records of jobs, routes, autoscaling and bind mounts.
 _EXTRAS: Final = f"""
 name: extras
 services:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import posixpath
+from collections import ChainMap
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from dray.compose.canonical.implied import normalise, project_name_of
@@ -12,8 +13,10 @@ from dray.compose.canonical.shape import shape
 from dray.compose.canonical.short_syntax import seccomp_file
 from dray.compose.checks.references import check_project
 from dray.compose.merge.files import Scope, load_tree
+from dray.compose.merge.repeats import count_env_files, count_repeats
 from dray.compose.parse.dotenv import ENV_BYTES_MAX
 from dray.compose.parse.interpolate import BadTemplate, substitute
+from dray.compose.parse.redaction import Redactor
 from dray.compose.parse.tree import Keys, Map, Mark, Problems, Refused, Seq, mark_at
 from dray.compose.session import Session, WithoutEnvFile
 from dray.compose.types import COMPLETED, FileSystem, LoadRequest, Position, Problem, Rejected
@@ -70,11 +73,17 @@ class Reading:
 
     Attributes:
         canonical: The project without what was refused; None if loading ended early.
-        problems: What is wrong.
+        problems: What is wrong; to be passed through `redactor` before it is shown.
+        redactor: Knows where confidential values were used.
     """
 
     canonical: Canonical | None
     problems: Problems
+    redactor: Redactor = field(default_factory=Redactor)
+
+    def sorted_problems(self) -> tuple[Problem, ...]:
+        """Return what is wrong by position, without confidential values."""
+        return self.redactor.redact(self.problems.sorted())
 
 
 def canonicalise(request: LoadRequest, files: FileSystem) -> Canonical | Rejected:
@@ -88,7 +97,7 @@ def canonicalise(request: LoadRequest, files: FileSystem) -> Canonical | Rejecte
     """
     reading = read_project(request, files)
     if reading.problems or reading.canonical is None:
-        return Rejected(reading.problems.sorted())
+        return Rejected(reading.sorted_problems())
     return reading.canonical
 
 
@@ -109,7 +118,7 @@ def read_project(request: LoadRequest, files: FileSystem) -> Reading:
         problems = Problems()
         problems.add(without.mark, "", without.message)
         return Reading(None, problems)
-    return Reading(canonical, session.problems)
+    return Reading(canonical, session.problems, session.redactor)
 
 
 def _canonicalise(session: Session) -> Canonical:
@@ -125,6 +134,7 @@ def _canonicalise(session: Session) -> Canonical:
     tree = load_tree(session, list(request.files), Scope(folder, environment))
     if not tree and not problems:
         problems.add((request.files[0], 1, 1), "", "is empty", "a Compose file has `services:`")
+    count_repeats(session, tree, environment)
     normalise(tree, session.project_name, environment)
     tree["name"] = session.project_name
     services: Mapping[str, Map] = tree.get("services") or {}
@@ -138,11 +148,13 @@ def _canonicalise(session: Session) -> Canonical:
         check_project(config, frozenset(disabled), problems)
         problems.settle(config)
     _share_scale(config)
+    count_env_files(session, config)
     for name, service in config["services"].items():
         _read_env_files(session, name, service, environment)
         _read_label_files(session, name, service)
     problems.settle(config)
-    warnings = [_unset(name, mark) for name, mark in session.unset.items()] + left_out
+    warnings = [_unset(name, mark) for name, mark in session.unset.items()]
+    warnings += [*session.env_warnings, *session.redactor.redact(left_out)]
     if (without := session.without_env_file) is not None:
         message = f"{without.message}; this file is skipped"
         warnings.append(Problem(Position(*without.mark), "", message))
@@ -193,7 +205,7 @@ def _environment(session: Session, folder: str) -> dict[str, str] | WithoutEnvFi
     default = posixpath.join(folder, ".env")
     if request.env_files is not None:
         return session.with_env_files(given, list(request.env_files), None, "env file")
-    return session.with_default_env_file(given, default) if session.exists(default) else given
+    return session.with_default_env_file(given, default) if session.is_file(default) else given
 
 
 def _project_name(session: Session, folder: str, environment: Mapping[str, str]) -> str:
@@ -293,11 +305,12 @@ def _read_env_files(
         where: Keys = ("services", name, "env_file", index)
         if file.get("required") is False and not session.exists(path):
             continue
-        before = dict(variables)
-        session.env_file(path, variables, lookup, mark, where, file.get("format", ""))
-        for key, value in variables.items():
-            if before.get(key) != value or key not in before:
-                marks[key] = mark
+        added: dict[str, str] = {}
+        known = ChainMap(added, variables)
+        session.env_file(path, known, lookup, mark, where, file.get("format", ""))
+        session.redactor.note_env_file(mark)
+        marks |= {key: mark for key, value in added.items() if variables.get(key) != value}
+        variables |= added
     merged = Map(own.mark)
     for key in sorted({*variables, *own}):
         if key in own:

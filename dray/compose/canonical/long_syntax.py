@@ -11,37 +11,39 @@ from typing import Any, Final
 from dray.compose.canonical.short_syntax import BadShort, parse_device, parse_ports, parse_volume
 from dray.compose.parse.scalars import scalar_text
 from dray.compose.parse.tree import Keys, Map, Problems, Seq, set_marks
+from dray.compose.session import Session
 
 __all__ = ["fill_defaults", "lengthen", "lengthen_service"]
 
 PORTS_MAX: Final = 10_000  # ports of one service, with its ranges written out
+_PORT_VALUES: Final = 3  # values that a port of a range counts as: 65,535 ports fit a project
 _STARTED: Final = "service_started"
 
 
-def lengthen(tree: Map, problems: Problems, *, keep_unparsed: bool) -> None:
+def lengthen(session: Session, tree: Map) -> None:
     """Turn short syntaxes into long ones, in place.
 
-    Args:
-        tree: A whole file's content.
-        problems: Gathers what cannot be read.
-        keep_unparsed: Leave alone what cannot be read, for files that are not interpolated.
+    In files that are not interpolated, what cannot be read is left alone.
+
+    Raises:
+        Refused: Port ranges make the project too large.
     """
     services = tree.get("services")
     if isinstance(services, Map):
         for name, service in services.items():
             if isinstance(service, Map):
-                lengthen_service(service, name, problems, keep_unparsed=keep_unparsed)
+                lengthen_service(session, service, name)
     for section in ("volumes", "networks", "secrets", "configs"):
         resources = tree.get(section)
         for name, resource in resources.items() if isinstance(resources, Map) else ():
             if isinstance(resource, Map):
-                _external(resource, (section, name), problems)
+                _external(resource, (section, name), session.problems)
 
 
-def lengthen_service(service: Map, name: str, problems: Problems, *, keep_unparsed: bool) -> None:
+def lengthen_service(session: Session, service: Map, name: str) -> None:
     """Turn the short syntaxes of one service into long ones, in place."""
     path: Keys = ("services", name)
-    sink = Problems() if keep_unparsed else problems
+    sink = session.problems if session.request.interpolate else Problems()
     _build(service)
     _to_list(service, "label_file", "dns")
     _names_to_map(service, "networks")
@@ -53,7 +55,7 @@ def lengthen_service(service: Map, name: str, problems: Problems, *, keep_unpars
         _each(service, key, _file_mount, path, sink)
     _each(service, "devices", parse_device, path, sink)
     _each(service, "volumes", parse_volume, path, sink)
-    _ports(service, path, sink)
+    _ports(session, service, path, sink)
     develop = service.get("develop")
     watches = develop.get("watch") if isinstance(develop, Map) else None
     for watch in watches if isinstance(watches, Seq) else ():
@@ -178,7 +180,7 @@ def _each(
                 problems.add(mark, (*path, key, index), str(error))
 
 
-def _ports(service: Map, path: Keys, problems: Problems) -> None:
+def _ports(session: Session, service: Map, path: Keys, problems: Problems) -> None:
     ports = service.get("ports")
     if not isinstance(ports, Seq):
         return
@@ -192,6 +194,7 @@ def _ports(service: Map, path: Keys, problems: Problems) -> None:
             parsed = parse_ports(str(item))
             if len(result) + len(parsed) > PORTS_MAX:
                 raise BadShort(f"the service has more than {PORTS_MAX:,} ports")
+            session.spend(_PORT_VALUES * (len(parsed) - 1), mark, (*path, "ports"))
             for port in parsed:
                 result.add(set_marks(port, mark or ports.mark), mark)
         except BadShort as error:

@@ -11,7 +11,9 @@ from __future__ import annotations
 import ipaddress
 import math
 import re
+from collections import defaultdict
 from collections.abc import Collection, Iterator
+from itertools import chain
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import urlsplit
 
@@ -151,6 +153,7 @@ def contradictions(project: ProjectSpec, names: Collection[str] | None) -> Itera
     yield from _routes(project)
     yield from _addresses(project)
     local = {volume.key for volume in project.volumes if is_on_one_node(volume)}
+    known = dict.fromkeys(names or ())
     for service in project.services:
         yield from _copies(service)
         yield from _scaling(service)
@@ -159,7 +162,7 @@ def contradictions(project: ProjectSpec, names: Collection[str] | None) -> Itera
         yield from _beside_data(service, local)
         yield from _stack(service)
         if names is not None:
-            yield from _affinities(service, dict.fromkeys(names))
+            yield from _affinities(service, known)
 
 
 def _several(service: ServiceSpec) -> str:
@@ -195,7 +198,10 @@ def _names(project: ProjectSpec) -> Iterator[Refusal]:
 
 
 def _published(project: ProjectSpec) -> Iterator[Refusal]:
-    taken: dict[tuple[int, str], Listeners[tuple[str, PublishMode]]] = {}
+    # By port, protocol and who is in the way: with `mode: host` on both, two services run on
+    # different nodes, so such a port meets only those of its own service and of ingress mode.
+    taken: defaultdict[tuple[int, str, str | PublishMode | None], Listeners[str]]
+    taken = defaultdict(Listeners)
     for service in project.services:
         for index, port in enumerate(service.ports):
             path = ("services", service.name, "ports", index)
@@ -203,21 +209,15 @@ def _published(project: ProjectSpec) -> Iterator[Refusal]:
             if not port.published or port.published_end:
                 continue
             key = (port.published, port.protocol.name.lower())
-            others = taken.setdefault(key, Listeners())
-            # With `mode: host` on both, the two run on different nodes.
-            clash = next(
-                (
-                    name
-                    for name, mode in others.on(port.listens_on)
-                    if name == service.name or PublishMode.INGRESS in (mode, port.mode)
-                ),
-                "",
-            )
-            if clash:
+            is_ingress = port.mode is PublishMode.INGRESS
+            groups = (None,) if is_ingress else (PublishMode.INGRESS, service.name)
+            others = (taken[*key, group].on(port.listens_on) for group in groups)
+            if clash := next(chain.from_iterable(others), ""):
                 owner = "twice by this service" if clash == service.name else f"also by {clash}"
                 message = f"port {key[0]}/{key[1]} is published {owner}"
                 yield Refusal(path, message, "publish another port")
-            others.add(port.listens_on, (service.name, port.mode))
+            for group in (None, PublishMode.INGRESS if is_ingress else service.name):
+                taken[*key, group].add(port.listens_on, service.name)
 
 
 def _port(
@@ -236,7 +236,7 @@ def _routes(project: ProjectSpec) -> Iterator[Refusal]:
     """Yield routes that clash, lead nowhere, or name a certificate that is not there."""
     for name, index, message in clashes((each.name, each) for each in project.services):
         yield Refusal(("services", name, KEY, "ingress", index), message, "use another host name")
-    secrets = [each.key for each in project.secrets if not each.external]
+    secrets = dict.fromkeys(each.key for each in project.secrets if not each.external)
     for service in project.services:
         for index, route in enumerate(service.dray.ingress):
             path = ("services", service.name, KEY, "ingress", index)
@@ -247,7 +247,7 @@ def _routes(project: ProjectSpec) -> Iterator[Refusal]:
                 yield Refusal(path, "with network_mode: none, the container cannot be reached")
             if route.certificate and route.certificate not in secrets:
                 message = f"the project has no secret {route.certificate!r} of its own"
-                hint = suggestion(route.certificate, dict.fromkeys(secrets)) if secrets else ""
+                hint = suggestion(route.certificate, secrets) if secrets else ""
                 yield Refusal(path, message, hint or "name its file under `secrets:`")
 
 

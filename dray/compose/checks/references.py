@@ -186,7 +186,7 @@ class _Check:
         for key, dependency in (service.get("depends_on") or {}).items():
             is_optional = key in self._disabled and not dependency["required"]
             if key not in self._services and not is_optional:
-                others = [each for each in self._services if each != name]
+                others = (each for each in self._services if each != name)
                 self._undefined((*path, "depends_on", key), "service", key, others)
 
     def _amounts(self, service: Map, path: Keys) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 from dray.compose.canonical.long_syntax import lengthen_service
 from dray.compose.merge.overlay import merge, merge_service, reset, unify_service
 from dray.compose.merge.paths import absolute, resolve_service_paths
-from dray.compose.parse.tree import Keys, Map, Refused, Unread, clone, size_of
+from dray.compose.parse.tree import Keys, Map, Refused, Unread, clone, length_of, size_of
 from dray.compose.schema.structure import did_you_mean, type_name
 from dray.compose.session import Session
 
@@ -78,7 +78,7 @@ class _Extension:
             self._session.problems.doubt(("services", name))
             return service
         mark = service.mark_of("extends")
-        self._session.spend(size_of(base), mark, ("services", name, "extends"))
+        self._session.spend(size_of(base), mark, ("services", name, "extends"), length_of(base))
         copy = clone(base)
         wrapped, services = Map(None), Map(None)
         wrapped["services"] = services
@@ -168,10 +168,8 @@ class _Extension:
         if source.is_main or name in source.ready:
             return
         source.ready.add(name)
-        problems = self._session.problems
-        keep = not self._session.request.interpolate
         unify_service(service)
-        lengthen_service(service, name, problems, keep_unparsed=keep)
+        lengthen_service(self._session, service, name)
         self._settle(source, name, service)
         unify_service(service)
         resolve_service_paths(self._session, service, name, source.folder)

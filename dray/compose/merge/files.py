@@ -88,7 +88,8 @@ def _lay_over(session: Session, tree: Map, file: _File) -> Map:
     """Return a tree with one more document laid over it."""
     root, problems = file.document.root, session.problems
     if not isinstance(root, Map):
-        message = f"must be a mapping, not {type_name(root)}"
+        # Text may be an env file that was named by mistake, so it is not quoted.
+        message = f"must be a mapping, not {'text' if isinstance(root, str) else type_name(root)}"
         problems.add(getattr(root, "mark", None) or file.mark, "", message)
         raise Refused
     if tree.mark is None:
@@ -112,7 +113,7 @@ def _lay_over(session: Session, tree: Map, file: _File) -> Map:
     check_structure(tree, problems)
     problems.settle(tree)
     tree.drop("version")
-    lengthen(tree, problems, keep_unparsed=not session.request.interpolate)
+    lengthen(session, tree)
     problems.settle(tree)
     unify(tree)
     return tree
@@ -178,7 +179,7 @@ def _load_included(
         env_paths = [absolute(path, scope.folder, home) for path in env_files]
     else:
         default = posixpath.join(folder, ".env")
-        env_paths = [default] if session.exists(default) else []
+        env_paths = [default] if session.is_file(default) else []
     environment = session.with_env_files(scope.environment, env_paths, mark, where)
     return load_tree(session, paths, Scope(folder, environment, chain), mark, where)
 
@@ -217,9 +218,11 @@ def _resolve_variables(session: Session, tree: Map, environment: Mapping[str, st
         if isinstance(values, Seq):
             for index, item in enumerate(values):
                 if "=" not in item and item in environment:
+                    session.spend(0, values.mark_of(index), "", len(environment[item]))
                     values[index] = f"{item}={environment[item]}"
     for section in ("configs", "secrets"):
         for name, entry in (tree.get(section) or {}).items():
             variable = entry.get("environment")
             if isinstance(variable, str) and variable in environment:
+                session.spend(0, entry.mark, (section, name), len(environment[variable]))
                 session.contents[section, name] = environment[variable].encode()

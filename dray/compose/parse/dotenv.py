@@ -3,20 +3,30 @@
 `KEY=value`, `KEY: value`, `export KEY=value`, `KEY` alone (taken from the environment). Single
 quotes are literal; double quotes know escapes and variables and may span lines; unquoted values end
 at a line's end or at " #". The raw format takes each line after the first `=` as it is.
+
+No message quotes a line: even a malformed name may be a part of a password or a private key.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import MutableMapping
+from dataclasses import dataclass, field
 from typing import Final
 
 from dray.compose.parse.decoding import NotText, text_of
-from dray.compose.parse.interpolate import BadTemplate, Lookup, substitute
+from dray.compose.parse.interpolate import BadTemplate, Lookup, MissingVariable, substitute
 
-__all__ = ["ENV_BYTES_MAX", "BadEnvFile", "parse_env", "parse_raw_env"]
+__all__ = ["ENV_BYTES_MAX", "BadEnvFile", "EnvReport", "parse_env", "parse_raw_env"]
 
 ENV_BYTES_MAX: Final = 1_048_576  # bytes of one env file: as much as a Compose file may have
+_GROWTH_MAX: Final = 16_777_216  # characters that variables add to the values of one file
 
+_LINE_END = re.compile(r"\r\n?|\n")
+_QUOTED: Final = {
+    quote: re.compile(rf"{quote}((?:[^{quote}\\]++|\\.)*+){quote}", re.DOTALL) for quote in "\"'"
+}
+_BACKSLASH = re.compile(r"\\(.)", re.DOTALL)
 _ESCAPE = re.compile(r'\\(?:[abcfnrtv$"\\]|0[0-9]{0,3})', re.ASCII)
 _ESCAPED: Final = {
     "a": "\a",
@@ -30,7 +40,7 @@ _ESCAPED: Final = {
     "\\": "\\",
     "$": "$$",
 }
-_BLANKS: Final = "\t\v\f\r \x85\xa0"
+_BLANKS: Final = "\t\v\f \x85\xa0"
 _EXPORT = re.compile(r"export\s+")
 _KEY_PUNCTUATION: Final = "_.-[]"
 
@@ -50,7 +60,21 @@ class BadEnvFile(Exception):
         self.message = message
 
 
-def parse_env(content: bytes, variables: dict[str, str], lookup: Lookup) -> None:
+@dataclass(slots=True)
+class EnvReport:
+    """What else parsing an env file has found.
+
+    Attributes:
+        unset: Values that refer to a variable which is not set: line, key, and that variable's
+            name. The name is empty if it has no braces: in `pa$sword` it is the password.
+        growth: Characters that variables have added to the values.
+    """
+
+    unset: list[tuple[int, str, str]] = field(default_factory=list)
+    growth: int = 0
+
+
+def parse_env(content: bytes, variables: MutableMapping[str, str], lookup: Lookup) -> EnvReport:
     """Add the variables of an env file.
 
     Args:
@@ -61,63 +85,73 @@ def parse_env(content: bytes, variables: dict[str, str], lookup: Lookup) -> None
     Raises:
         BadEnvFile: A line is malformed.
     """
-    _Parser(_text(content), variables, lookup).parse()
+    return _Parser(_text(content), variables, lookup).parse()
 
 
-def parse_raw_env(content: bytes, variables: dict[str, str], lookup: Lookup) -> None:
+def parse_raw_env(content: bytes, variables: MutableMapping[str, str], lookup: Lookup) -> EnvReport:
     """Add the variables of an env file in the raw format: no quotes, no interpolation.
 
     Raises:
         BadEnvFile: A line has no proper key.
     """
-    for number, line in enumerate(_text(content).splitlines(), 1):
+    for number, line in enumerate(_LINE_END.split(_text(content)), 1):
         stripped = line.lstrip()
         if not stripped or stripped.startswith("#"):
             continue
         key, separator, value = stripped.partition("=")
         if not key or any(character.isspace() for character in key):
-            raise BadEnvFile(number, f"{_shown(key)!r} is not a variable name")
+            raise BadEnvFile(number, "what the line begins with is not a variable name")
         if separator:
             variables[key] = value
         elif (inherited := lookup(key)) is not None:
             variables[key] = inherited
+    return EnvReport()
 
 
 def _text(content: bytes) -> str:
     try:
-        return text_of(content)
+        text = text_of(content)
     except NotText as error:
         raise BadEnvFile(error.line, str(error)) from None
-
-
-def _shown(text: str) -> str:
-    return text if len(text) <= 40 else text[:40] + "…"
+    if "\0" in text:
+        line = len(_LINE_END.split(text.partition("\0")[0]))
+        raise BadEnvFile(line, "has a zero byte, as UTF-16 does; save the file as UTF-8")
+    return text if "\n" in text else text.replace("\r", "\n")
 
 
 class _Parser:
-    """Reads one file from its start to its end."""
+    """Reads one file from its start to its end. Outside quotes, CR ends a line as LF does."""
 
-    def __init__(self, text: str, variables: dict[str, str], lookup: Lookup) -> None:
+    def __init__(self, text: str, variables: MutableMapping[str, str], lookup: Lookup) -> None:
         self._text = text
         self._at = 0
         self._variables = variables
         self._lookup = lookup
+        self._report = EnvReport()
+        self._counted = (0, 1)  # an offset and its line, so that lines are counted once
 
-    def parse(self) -> None:
+    def parse(self) -> EnvReport:
         while self._to_statement():
+            start = self._at
             key, is_inherited = self._key()
-            if " " in key:
-                raise self._bad(f"the name {_shown(key)!r} contains a space")
+            if " " in key or "\xa0" in key:
+                raise self._bad("the variable's name contains a space", start)
             if is_inherited:
                 value = self._lookup(key)
                 if value is not None:
                     self._variables[key] = value
             else:
-                self._variables[key] = self._value()
+                self._variables[key] = self._value(key)
+        return self._report
 
-    def _bad(self, message: str, at: int | None = None) -> BadEnvFile:
-        end = self._at if at is None else at
-        return BadEnvFile(self._text.count("\n", 0, end) + 1, message)
+    def _line_of(self, at: int) -> int:
+        start, line = self._counted
+        line += len(_LINE_END.findall(self._text, start, at))
+        self._counted = (at, line)
+        return line
+
+    def _bad(self, message: str, at: int) -> BadEnvFile:
+        return BadEnvFile(self._line_of(at), message)
 
     def _to_statement(self) -> bool:
         """Move to the next statement, past blanks and comments; False at the end."""
@@ -132,8 +166,8 @@ class _Parser:
         return False
 
     def _line_end(self) -> int:
-        end = self._text.find("\n", self._at)
-        return len(self._text) if end < 0 else end
+        end = _LINE_END.search(self._text, self._at)
+        return end.start() if end else len(self._text)
 
     def _key(self) -> tuple[str, bool]:
         """Read a key and what separates it from its value; True if there is no value."""
@@ -143,11 +177,11 @@ class _Parser:
         start = self._at
         for index in range(start, len(self._text)):
             character = self._text[index]
-            if character in "=:\n":
+            if character in "=:\r\n":
                 self._at = index + 1
-                if character != "\n":
+                if character in "=:":
                     self._skip_blanks()
-                return self._text[start:index].rstrip(), character == "\n"
+                return self._text[start:index].rstrip(), character not in "=:"
             if (
                 character in _BLANKS
                 or character in _KEY_PUNCTUATION
@@ -155,8 +189,7 @@ class _Parser:
                 or character.isnumeric()
             ):
                 continue
-            line = self._text[start : self._line_end()]
-            raise self._bad(f"unexpected {character!r} in the name {_shown(line)!r}", index)
+            raise self._bad(f"unexpected {character!r} in the variable's name", index)
         # The last line, without a line break: a name alone.
         self._at = len(self._text)
         return self._text[start:].rstrip(), True
@@ -165,43 +198,37 @@ class _Parser:
         while self._at < len(self._text) and self._text[self._at] in _BLANKS:
             self._at += 1
 
-    def _value(self) -> str:
-        quote = self._text[self._at : self._at + 1]
-        if quote and quote in "\"'":
-            return self._quoted(quote)
-        end = self._line_end()
-        value = self._text[self._at : end]
+    def _value(self, key: str) -> str:
         started = self._at
-        self._at = min(end + 1, len(self._text))
-        return self._expand(value.partition(" #")[0].rstrip(), started)
+        quote = self._text[started : started + 1]
+        if quote not in _QUOTED:
+            self._at = self._line_end()
+            value = self._text[started : self._at].partition(" #")[0].rstrip()
+            return self._expand(key, value, started)
+        match = _QUOTED[quote].match(self._text, started)
+        if match is None:
+            raise self._bad(f"the quoted value of {key[:80]} is not closed", started)
+        self._at = match.end()
+        value = _BACKSLASH.sub(lambda pair: quote if pair[1] == quote else pair[0], match[1])
+        return value if quote == "'" else self._expand(key, _ESCAPE.sub(_unescape, value), started)
 
-    def _quoted(self, quote: str) -> str:
-        started = self._at
-        characters: list[str] = []
-        is_escaped = False
-        for index in range(started + 1, len(self._text)):
-            character = self._text[index]
-            if character == quote and not is_escaped:
-                self._at = index + 1
-                value = "".join(characters)
-                if quote == "'":
-                    return value
-                return self._expand(_ESCAPE.sub(_unescape, value), started)
-            if character == "\\" and not is_escaped:
-                is_escaped = True
-                continue
-            if is_escaped and character != quote:
-                characters.append("\\")
-            is_escaped = False
-            characters.append(character)
-        line = self._text[started : self._line_end()]
-        raise self._bad(f"the quoted value {_shown(line)} is not closed", started)
-
-    def _expand(self, value: str, at: int) -> str:
+    def _expand(self, key: str, value: str, at: int) -> str:
+        unset: set[str] = set()
         try:
-            return substitute(value, self._find)
+            expanded = substitute(value, self._find, unset)
+        except MissingVariable as error:
+            raise self._bad(f"required variable {error.name} is missing a value", at) from None
         except BadTemplate as error:
-            raise self._bad(error.message, at) from None
+            message = f"the value of {key[:80]} {error.cause}; put it in single quotes to keep it"
+            raise self._bad(message, at) from None
+        if unset:
+            name = min(unset)
+            shown = name if f"${{{name}}}" in value else ""
+            self._report.unset.append((self._line_of(at), key, shown))
+        self._report.growth += max(len(expanded) - len(value), 0)
+        if self._report.growth > _GROWTH_MAX:
+            raise self._bad(f"variables add more than {_GROWTH_MAX:,} characters to the file", at)
+        return expanded
 
     def _find(self, name: str) -> str | None:
         value = self._lookup(name)

@@ -15,6 +15,7 @@ from dray.compose.parse.tree import Keys, Map, Mark, Problems, Seq
 
 __all__ = [
     "BadTemplate",
+    "MissingVariable",
     "boolean_of",
     "float_of",
     "integer_of",
@@ -23,6 +24,7 @@ __all__ = [
 ]
 
 Lookup = Callable[[str], str | None]
+PlaceLookup = Callable[[str, Mark | None, Keys], str | None]  # also takes where it is used
 
 NESTING_MAX: Final = 32  # operands inside operands
 RESULT_LENGTH_MAX: Final = 1_048_576  # characters of one value: as much as a whole file
@@ -39,13 +41,26 @@ class BadTemplate(Exception):
     Attributes:
         message: What is wrong.
         hint: What to do.
+        cause: The message without the template, which may be confidential.
     """
 
-    def __init__(self, message: str, hint: str = "") -> None:
-        """Say what is wrong and what to do."""
-        super().__init__(message)
-        self.message = message
+    def __init__(self, cause: str, hint: str = "", template: str = "") -> None:
+        """Say what is wrong, with which template, and what to do."""
+        shown = template if len(template) <= 80 else template[:80] + "…"
+        self.message = f"{shown!r} {cause}" if template else cause
+        super().__init__(self.message)
         self.hint = hint
+        self.cause = cause
+
+
+class MissingVariable(BadTemplate):
+    """A variable marked with `?` has no value."""
+
+    def __init__(self, name: str, reason: str) -> None:
+        """Name the variable, and the reason that the template gives."""
+        message = f"required variable {name} is missing a value" + (f": {reason}" if reason else "")
+        super().__init__(message, "set it, or add it to .env")
+        self.name = name
 
 
 def substitute(template: str, lookup: Lookup, unset: set[str] | None = None, depth: int = 0) -> str:
@@ -99,8 +114,7 @@ def _variable(
 def _braced(
     template: str, start: int, lookup: Lookup, unset: set[str] | None, depth: int
 ) -> tuple[str, int]:
-    shown = template if len(template) <= 80 else template[:80] + "…"
-    bad = BadTemplate(f"{shown!r} contains a malformed variable", "write $$ for a dollar sign")
+    bad = BadTemplate("contains a malformed variable", "write $$ for a dollar sign", template)
     match = _NAME.match(template, start)
     if match is None:
         raise bad
@@ -124,10 +138,7 @@ def _braced(
     text = substitute(operand, lookup, unset, depth + 1)
     if kind == "-":
         return text, end + 1
-    reason = f": {text}" if text else ""
-    raise BadTemplate(
-        f"required variable {name} is missing a value{reason}", "set it, or add it to .env"
-    )
+    raise MissingVariable(name, text)
 
 
 def _closing(template: str, start: int) -> int:
@@ -222,7 +233,9 @@ _CASTS: Final = _cast_tree()
 class _Walk:
     """One pass over a file's tree."""
 
-    def __init__(self, lookup: Lookup, problems: Problems, unset: dict[str, Mark | None]) -> None:
+    def __init__(
+        self, lookup: PlaceLookup, problems: Problems, unset: dict[str, Mark | None]
+    ) -> None:
         self._lookup = lookup
         self._problems = problems
         self._unset = unset
@@ -247,7 +260,7 @@ class _Walk:
         if "$" in text:
             unset: set[str] = set()
             try:
-                text = substitute(text, self._lookup, unset)
+                text = substitute(text, lambda name: self._lookup(name, mark, path), unset)
             except BadTemplate as error:
                 self._problems.add(mark, path, error.message, error.hint)
                 return text
@@ -269,13 +282,13 @@ def _short(text: str) -> str:
 
 
 def interpolate_tree(
-    tree: Any, lookup: Lookup, problems: Problems, unset: dict[str, Mark | None]
+    tree: Any, lookup: PlaceLookup, problems: Problems, unset: dict[str, Mark | None]
 ) -> None:
     """Replace variables in every text value of a tree, and cast those that must not stay text.
 
     Args:
         tree: A file's content; changed in place. Keys are never touched.
-        lookup: Returns a variable's value, or None if it is not set.
+        lookup: Returns the value of a variable that is used at a place; None if it is not set.
         problems: Gathers malformed templates, missing variables and failed casts.
         unset: Gathers variables without a value or default, and where they were used first.
     """

@@ -25,6 +25,7 @@ __all__ = [
     "clone",
     "dotted",
     "in_order",
+    "length_of",
     "mark_at",
     "plain",
     "set_marks",
@@ -339,6 +340,15 @@ def size_of(value: Any) -> int:
     if isinstance(value, Seq):
         return 1 + sum(size_of(inner) for inner in value)
     return 1
+
+
+def length_of(value: Any) -> int:
+    """Return how many characters the texts of a tree have."""
+    if isinstance(value, Map):
+        return sum(len(key) + length_of(inner) for key, inner in value.items())
+    if isinstance(value, Seq):
+        return sum(length_of(inner) for inner in value)
+    return len(value) if isinstance(value, str) else 0
 
 
 def mark_at(tree: Any, path: Keys) -> Mark | None:

@@ -33,9 +33,9 @@ CHARACTERS_MAX: Final = 67_108_864
 KEY_LENGTH_MAX: Final = 1024  # characters; no name is nearly as long
 TOO_MANY: Final = (
     f"has more than {VALUES_MAX:,} values or {CHARACTERS_MAX:,} characters, after "
-    "expanding aliases and extends"
+    "expanding aliases, extends, variables and port ranges"
 )
-TOO_MANY_HINT: Final = "split the project, or use fewer aliases"
+TOO_MANY_HINT: Final = "split the project, or repeat less"
 _MERGE: Final = "tag:yaml.org,2002:merge"  # `!!merge <<:`, as some programs write it
 DOCUMENTS_MAX: Final = 50  # documents of one file; they are merged like files
 DEPTH_MAX: Final = 100  # nested mappings and lists; far above what any key needs

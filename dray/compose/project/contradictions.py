@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import takewhile
+from typing import Final
 
 from dray.compose.checks.acceptance import contradictions
 from dray.compose.project.extensions.ingress import route_places
@@ -11,7 +12,12 @@ from dray.compose.schema.xdray_keys import KEY
 from dray.model import ProjectSpec
 from dray.names import pre_start_name
 
-__all__ = ["check_project"]
+__all__ = ["CONTENTS_MAX", "REPLICAS_MAX", "SERVICES_MAX", "check_project"]
+
+# What every cluster refuses; a test holds them against the scheduler's.
+REPLICAS_MAX: Final = 100_000
+CONTENTS_MAX: Final = 1_000  # configs and secrets
+SERVICES_MAX: Final = 10_000
 
 
 def check_project(root: Place, project: ProjectSpec) -> None:
@@ -19,12 +25,16 @@ def check_project(root: Place, project: ProjectSpec) -> None:
 
     What a step of `pre_start` has from its service is said of the service alone.
     """
+    _check_limits(root, project)
     ports = {service.name: len(service.ports) for service in project.services}
     steps = {
         pre_start_name(key, number): ("services", key, "pre_start", number - 1)
         for key, service in root.at("services").entries()
         for number, _ in enumerate(service.at("pre_start").items(), start=1)
     }
+    for name in steps:
+        if (place := root.at("services", name)).is_given:
+            place.fault(f"is also the name of a pre_start step of {steps[name][1]}", "rename it")
     routes = {
         service.name: route_places(root.at("services", service.name))
         for service in project.services
@@ -53,3 +63,19 @@ def check_project(root: Place, project: ProjectSpec) -> None:
             place = items[step] if is_whole and step < len(items) else place
         note = place.problem if found.is_mistake else place.fault
         note(found.message, found.hint)
+
+
+def _check_limits(root: Place, project: ProjectSpec) -> None:
+    if len(project.services) > SERVICES_MAX:
+        message = f"there are {len(project.services):,}; the limit is {SERVICES_MAX:,}"
+        root.at("services").fault(message, "split the project")
+    if (count := len(project.configs) + len(project.secrets)) > CONTENTS_MAX:
+        message = f"there are {count:,} configs and secrets; the limit is {CONTENTS_MAX:,}"
+        root.at("configs" if project.configs else "secrets").fault(message, "split the project")
+    for service in project.services:
+        if service.mode.replicas > REPLICAS_MAX:
+            place = root.at("services", service.name)
+            place = (
+                place.at("scale") if place.at("scale").is_given else place.at("deploy", "replicas")
+            )
+            place.fault(f"{service.mode.replicas} is not from 0 to {REPLICAS_MAX}")

@@ -240,8 +240,7 @@ def _check_engine(service: Place, spec: ServiceSpec) -> None:
         place = _mounted(service, path[1]) if path[0] == "volumes" else service.at(*path)
         older = _OLDER_LIMITS.get(path[-1], "") if path[0] == "deploy" else ""
         place = service.at(older) if older and not place.is_given else place
-        is_told = any(noted[: len(place.path)] == place.path for noted in place.sheet.noted)
-        if not is_told:
+        if place.path not in place.sheet.above_noted:
             place.fault(message, hint)
 
 

@@ -10,7 +10,7 @@ from dray.model import ConfigSpec, SecretSpec, VolumeSpec
 
 __all__ = ["FILE_BYTES_MAX", "config", "is_left_out", "secret", "volume"]
 
-FILE_BYTES_MAX: Final = 512_000  # bytes: Docker's limit of a config or secret is 500 kB
+FILE_BYTES_MAX: Final = 500_000  # of a config or secret: what a cluster takes
 _SOURCES: Final = ("file", "environment", "content")
 
 

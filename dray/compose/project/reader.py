@@ -72,6 +72,7 @@ class Sheet:
         dropped: Paths to leave out, as if the file did not have them.
         read: Paths that were read; everything below such a path counts as read.
         noted: Paths that have a fault or a problem.
+        above_noted: Those paths, and all above them.
         faults: What no cluster of dray's can carry out: contradictions, values that do not exist
             here or are of a wrong type (an uninterpolated file has such).
         problems: Mistakes in what is ours to define: everything below `x-dray`.
@@ -82,6 +83,7 @@ class Sheet:
     dropped: frozenset[Path] = frozenset()
     read: set[Path] = field(default_factory=set)
     noted: set[Path] = field(default_factory=set)
+    above_noted: set[Path] = field(default_factory=set)
     faults: list[Problem] = field(default_factory=list)
     problems: list[Problem] = field(default_factory=list)
     ignored: list[Problem] = field(default_factory=list)
@@ -102,6 +104,11 @@ class Sheet:
     def is_noted(self, path: Path) -> bool:
         """Return whether a path, or one above it, has a fault or a problem."""
         return any(path[:length] in self.noted for length in range(1, len(path) + 1))
+
+    def note(self, path: Path) -> None:
+        """Record that a path has a fault or a problem."""
+        self.noted.add(path)
+        self.above_noted.update(path[:length] for length in range(len(path) + 1))
 
     def unread(self, value: object, path: Path = ()) -> Iterator[Path]:
         """Yield every scalar's path below `path` that nobody has read."""
@@ -175,12 +182,12 @@ class Place:
 
     def fault(self, message: str, hint: str = "") -> None:
         """Note that this cannot be carried out."""
-        self.sheet.noted.add(self.path)
+        self.sheet.note(self.path)
         self.sheet.faults.append(self.sheet.finding(self.path, message, hint))
 
     def problem(self, message: str, hint: str = "") -> None:
         """Note that this is wrong."""
-        self.sheet.noted.add(self.path)
+        self.sheet.note(self.path)
         self.sheet.problems.append(self.sheet.finding(self.path, message, hint))
 
     def ignore(self, reason: str) -> None:

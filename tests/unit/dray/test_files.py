@@ -69,3 +69,21 @@ def test_what_cannot_be_read_is_said(tmp_path: Path, make: str, number: int) -> 
     assert caught.value.message == f"cannot read {path}: {os.strerror(number)}"
     assert caught.value.code is ErrorCode.FAILED_PRECONDITION
     assert not DiskFiles().exists(path)
+
+
+def test_dev_null_is_empty_and_other_devices_are_refused() -> None:
+    """`--env-file /dev/null` is how Compose is told to read no `.env`."""
+    assert DiskFiles().read(os.devnull, 10) == b""
+    with pytest.raises(DrayError, match="is not a file"):
+        DiskFiles().read("/dev/zero", 10)
+
+
+def test_process_substitution_reads_the_same_every_time() -> None:
+    """The env file is read to find the project, to load it, and again by `--watch`."""
+    reader, writer = os.pipe()
+    os.write(writer, b"A=1")
+    os.close(writer)
+    try:
+        assert [DiskFiles().read(f"/dev/fd/{reader}", 10) for _ in range(2)] == [b"A=1"] * 2
+    finally:
+        os.close(reader)

@@ -37,11 +37,11 @@ def route_places(service: Place) -> list[Place]:
     What something is wrong with is left out, as it is there.
     """
     others = [each for each in service.at(UNCLOUD_KEY).items() if not _is_on_host(each)]
-    noted = service.sheet.noted
+    sheet = service.sheet
     return [
         place
         for place in (*service.at(KEY, "ingress").items(), *others)
-        if not any(path[: len(place.path)] == place.path[: len(path)] for path in noted)
+        if place.path not in sheet.above_noted and not sheet.is_noted(place.path)
     ]
 
 

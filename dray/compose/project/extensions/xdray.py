@@ -15,7 +15,7 @@ from typing import Final
 from dray.compose.project.extensions.autoscale import autoscale
 from dray.compose.project.extensions.canary import canary
 from dray.compose.project.extensions.schedule import told_timing
-from dray.compose.project.reader import Path, Place
+from dray.compose.project.reader import Place
 from dray.compose.schema.xdray_keys import KEY, LISTS_MAX, PROJECT_WORDS, SERVICE_WORDS, Kind, Word
 from dray.errors import DrayError
 from dray.model import (
@@ -123,7 +123,7 @@ def reservations(service: Place, told: ResourceReservations) -> ResourceReservat
     is wrong.
     """
     place = service.at(KEY)
-    if not place.is_given or any(_is_below(path, place.path) for path in place.sheet.noted):
+    if not place.is_given or place.path in place.sheet.above_noted:
         return told
     disk, gpu = place.at("disk"), place.at("gpu")
     result = replace(told, disk_bytes=_size(disk) or 0) if disk.is_given else told
@@ -146,10 +146,6 @@ def wants_engine_socket(service: Place) -> bool:
     To be called after `service_extensions`, which has checked the words.
     """
     return service.at(KEY, "docker_socket").value == "engine"
-
-
-def _is_below(path: Path, above: Path) -> bool:
-    return path[: len(above)] == above
 
 
 # ---- the words -----------------------------------------------------------------------------------

@@ -24,6 +24,7 @@ _BRIDGE: Final = "bridge"
 _BRIDGES: Final = (_BRIDGE, "default")  # as a `network_mode`
 _OWN: Final = ("host", "none", _BRIDGE)  # the networks that every engine has
 _SOCKET: Final = "/var/run/docker.sock"
+_INHERITED_MAX: Final = 200_000  # services and mounts that `volumes_from` goes through, in all
 _REWRITTEN: Final = frozenset({*_SHARING_KEYS, "volumes_from", "use_api_socket"})
 
 
@@ -99,6 +100,7 @@ class _Project:
         self._services = services
         self._stacks = stacks
         self._result = result
+        self._inherited = 0
         self._containers: dict[str, str] = {}
         for key, service in services.items():
             told = service.get("container_name") if isinstance(service, dict) else None
@@ -197,7 +199,11 @@ class _Project:
                 message = "dray does not manage this container"
                 self._result.refused.append((path, message, "name a service of the file"))
                 continue
-            found = self._mounts(other, {name})
+            found = self._mounts(other, name)
+            if self._inherited > _INHERITED_MAX:
+                message = f"the project inherits more than {_INHERITED_MAX:,} mounts"
+                self._result.refused.append((path, message, "mount volumes by name"))
+                return
             if not found or not all(each.get("source") for each in found):
                 message = f"{other} shares an anonymous volume, which no other service can mount"
                 hint = "name it under `volumes:`, and mount it in both services"
@@ -206,22 +212,28 @@ class _Project:
             is_read_only = "ro" in mode.split(",")
             _add(service, [each | {"read_only": True} if is_read_only else each for each in found])
 
-    def _mounts(self, name: str, seen: set[str]) -> list[dict[str, Any]]:
-        """Return the volumes and folders of a service, and of those that it has them from."""
-        service = _mapping(self._services.get(name))
-        listed = [each for each in _items(service.get("volumes")) if isinstance(each, dict)]
-        found = [dict(each) for each in listed if each.get("type") in ("bind", "volume")]
-        for told in _items(service.get("volumes_from")):
-            source, _, mode = str(told).removeprefix(_CONTAINER).partition(":")
-            if str(told).startswith(_CONTAINER):
-                source = self._containers.get(source, "")
-            if source in self._services and source not in seen:
-                taken = {each.get("target") for each in found}
-                more = self._mounts(source, {*seen, name})
-                more = [each for each in more if each.get("target") not in taken]
-                is_read_only = "ro" in mode.split(",")
-                found += [each | {"read_only": True} if is_read_only else each for each in more]
-        return found
+    def _mounts(self, name: str, heir: str) -> list[dict[str, Any]]:
+        """Return the volumes and binds of a service, and of those that it has them from."""
+        found: dict[object, dict[str, Any]] = {}  # by target; the first one wins
+        seen, pending = {heir}, [(name, False)]
+        while pending and self._inherited <= _INHERITED_MAX:
+            name, is_read_only = pending.pop()
+            if name in seen:
+                continue
+            seen.add(name)
+            service = _mapping(self._services.get(name))
+            volumes, sources = _items(service.get("volumes")), _items(service.get("volumes_from"))
+            self._inherited += 1 + len(volumes) + len(sources)
+            for mount in map(_mapping, volumes):
+                if mount.get("type") in ("bind", "volume"):
+                    copy = mount | {"read_only": True} if is_read_only else dict(mount)
+                    found.setdefault(mount.get("target"), copy)
+            for entry in reversed(sources):
+                source, _, mode = str(entry).removeprefix(_CONTAINER).partition(":")
+                if str(entry).startswith(_CONTAINER):
+                    source = self._containers.get(source, "")
+                pending.append((source, is_read_only or "ro" in mode.split(",")))
+        return list(found.values())
 
 
 def _mapping(value: object) -> dict[str, Any]:

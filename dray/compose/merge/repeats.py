@@ -1,0 +1,66 @@
+"""Counts what a short file makes large by repetition, before any of it is written out."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from dray.compose.parse.dotenv import ENV_BYTES_MAX
+from dray.compose.parse.tree import Map, Refused, length_of, size_of
+from dray.compose.session import FILES_MAX, Session
+
+__all__ = ["count_env_files", "count_repeats"]
+
+# Of the env and label files of all services, each as often as a service names it.
+ENV_LINES_MAX: Final = 1_000_000
+ENV_TOTAL_BYTES_MAX: Final = 268_435_456
+
+
+def count_repeats(session: Session, tree: Map, environment: Mapping[str, str]) -> None:
+    """Count variables that are only named, and the services that `pre_start` makes.
+
+    Raises:
+        Refused: They make the project too large.
+    """
+    for name, service in (tree.get("services") or {}).items():
+        path, mark = ("services", name), service.mark
+        for values in (service.get("environment"), (service.get("build") or {}).get("args")):
+            named = (
+                key for key in values or () if not isinstance(values, Map) or values[key] is None
+            )
+            length = sum(len(environment.get(key, "")) for key in named if "=" not in key)
+            session.spend(0, mark, path, length)
+        if steps := service.get("pre_start"):
+            values, length = (
+                size_of(service) - size_of(steps),
+                length_of(service) - length_of(steps),
+            )
+            session.spend(len(steps) * values, mark, (*path, "pre_start"), len(steps) * length)
+
+
+def count_env_files(session: Session, config: Map) -> None:
+    """Count the env and label files of all services, without parsing them.
+
+    Raises:
+        Refused: They make the project too large.
+    """
+    sizes: dict[str, tuple[int, int]] = {}
+    lines = size_bytes = 0
+    for name, service in config["services"].items():
+        paths = [file["path"] for file in service.get("env_file") or ()]
+        copies = 1 + len(service.get("pre_start") or ())
+        for path in (*paths, *(service.get("label_file") or ())):
+            if path not in sizes:
+                if len(sizes) >= FILES_MAX:
+                    return  # reading them is refused
+                sizes[path] = session.measure(path, ENV_BYTES_MAX)
+            lines += copies * sizes[path][0]
+            size_bytes += copies * sizes[path][1]
+        if lines > ENV_LINES_MAX or size_bytes > ENV_TOTAL_BYTES_MAX:
+            message = (
+                f"the env and label files of all services have more than {ENV_LINES_MAX:,} lines "
+                f"or {ENV_TOTAL_BYTES_MAX:,} bytes"
+            )
+            hint = "split the project, or give each service only the variables that it needs"
+            session.problems.add(service.mark, ("services", name), message, hint)
+            raise Refused
