@@ -55,7 +55,13 @@ async def connected(context: Context, *, for_task: TaskId | None = None) -> Asyn
             if saved is None or tls is None or error.retryable:
                 raise
             await _explain(saved, client.channels.host, tls)
+            other = f"to use another manager: `dray --context {saved.name} --host ADDRESS status`"
+            error.hint = "; ".join(filter(None, (error.hint, other)))
             raise
+    addresses = client.scheduler_addresses
+    if saved is not None and set(addresses) - set(map(str, saved.hosts)):
+        contexts = Contexts(config_folder(dict(settings.environment)))
+        await asyncio.to_thread(contexts.add_hosts, saved.name, addresses)
     if saved is not None and renewal.is_due(saved, now_unix_s):
         await asyncio.to_thread(renewal.begin, saved, dict(settings.environment), now_unix_s)
 

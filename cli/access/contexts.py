@@ -12,11 +12,11 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from dray.addresses import parse_host_ports
+from dray.addresses import ADDRESSES_MAX, parse_host_ports
 from dray.atomic_files import write_file
 from dray.cli.access.saved_context import SavedContext
 from dray.cli.exit_status import UsageError
@@ -132,6 +132,21 @@ class Contexts:
         write_file(saved.ca, authorities)
         write_file(saved.cert, certificate)
         write_file(saved.folder / _FILE, _text(saved))
+
+    def add_hosts(self, name: str, addresses: Sequence[str]) -> None:
+        """Add running schedulers to a context, so that it works when its first one is lost.
+
+        Those that it has stay while there is space: they may only be restarting. Errors are
+        ignored, since the context works as it is.
+        """
+        from dataclasses import replace
+
+        with contextlib.suppress(OSError, DrayError, UsageError):
+            saved = self.read(name)  # again: a renewal may have changed it
+            running = parse_host_ports(",".join(addresses))
+            hosts = tuple(dict.fromkeys((saved.hosts[0], *running, *saved.hosts)))[:ADDRESSES_MAX]
+            if set(hosts) != set(saved.hosts):
+                write_file(saved.folder / _FILE, _text(replace(saved, hosts=hosts)))
 
     def fall_back(self, saved: SavedContext, now_unix_s: float) -> SavedContext:
         """Swap in the previous certificate if only that one is valid now; return the context."""

@@ -63,6 +63,7 @@ class ClientCore:
         )
         self.ids = RandomIds(secrets.randbits)
         self.cluster_id: ClusterId | None = None
+        self.scheduler_addresses: tuple[str, ...] = ()  # as of the last response
         self._for_task = id_bytes(for_task) if for_task else b""
 
     async def __aenter__(self) -> Self:
@@ -98,3 +99,4 @@ class ClientCore:
                 f"{self.channels.host} belongs to another cluster ({header.cluster_id})",
                 hint="name schedulers of one cluster",
             )
+        self.scheduler_addresses = header.scheduler_addresses

@@ -25,6 +25,7 @@ class ResponseHeader:
         is_observed: Observed state came from a leader. False: none could be asked, and everything
             observed in the reply is *unknown*, not "not running".
         warnings: Things to tell the user that are no errors, one sentence each; at most 100.
+        scheduler_addresses: Of the running schedulers, at most 16; empty from older releases.
     """
 
     cluster_id: ClusterId | None = None
@@ -33,6 +34,7 @@ class ResponseHeader:
     scheduler_id: SchedulerId | None = None
     is_observed: bool = False
     warnings: tuple[str, ...] = ()
+    scheduler_addresses: tuple[str, ...] = ()
 
 
 NO_HEADER = ResponseHeader()

@@ -206,4 +206,5 @@ def response_header(
         environment.scheduler_id,
         is_observed,
         warnings[:WARNINGS_MAX],
+        snapshot.scheduler_addresses,
     )

@@ -176,6 +176,7 @@ class ResponseHeader(_message.Message):
     SCHEDULER_ID_FIELD_NUMBER: _builtins.int
     IS_OBSERVED_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    SCHEDULER_ADDRESSES_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that answered."""
     generation: _builtins.int
@@ -196,6 +197,10 @@ class ResponseHeader(_message.Message):
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Things to tell the user that are no errors, one sentence each; at most 100."""
 
+    @_builtins.property
+    def scheduler_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Addresses of the running schedulers, "10.0.0.1:7400"; at most 16. From `wire_minor` 8 on."""
+
     def __init__(
         self,
         *,
@@ -205,10 +210,11 @@ class ResponseHeader(_message.Message):
         scheduler_id: _builtins.bytes = ...,
         is_observed: _builtins.bool = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        scheduler_addresses: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "generation", b"generation", "is_observed", b"is_observed", "scheduler_id", b"scheduler_id", "store_revision", b"store_revision", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "generation", b"generation", "is_observed", b"is_observed", "scheduler_addresses", b"scheduler_addresses", "scheduler_id", b"scheduler_id", "store_revision", b"store_revision", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -247,3 +247,13 @@ def test_reading_a_context_imports_little(home: dict[str, str]) -> None:
     )
     done = subprocess.run([sys.executable, "-c", code], env=home, capture_output=True, text=True)
     assert (done.stdout, done.stderr) == ("[]\n", "")
+
+
+def test_a_context_learns_the_other_managers(home):
+    """Its first host stays first, one that is away stays, and a malformed address is ignored."""
+    contexts = Contexts(config_folder(home))
+    contexts.add_hosts("one", ["192.0.2.3:7400", "192.0.2.1:7400"])
+    contexts.add_hosts("one", ["not an address"])
+    assert contexts.read("one") == dataclasses.replace(
+        a_context("one", "192.0.2.1", "192.0.2.3", "192.0.2.2"), folder=contexts.read("one").folder
+    )
