@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import binascii
 import fcntl
+import itertools
 import json
 import os
 import secrets
@@ -85,7 +86,7 @@ def restore(
         generation = raise_generation(beside, name, seen_generation(layout))
         has_old = home.exists()
         if has_old:
-            shutil.rmtree(replaced, ignore_errors=True)
+            _keep_earlier(replaced)
         if is_mount:
             _exchange(home, beside, replaced)
         else:
@@ -102,9 +103,16 @@ def restore(
     return Restored(made_unix_s, generation, replaced if has_old else None)
 
 
+def _keep_earlier(replaced: Path) -> None:
+    """Number what an earlier restore has set aside: after a wrong backup it is the only copy."""
+    if replaced.exists():
+        paths = (replaced.with_name(f"{replaced.name}-{number}") for number in itertools.count(1))
+        replaced.rename(next(path for path in paths if not path.exists()))
+
+
 def _exchange(home: Path, beside: Layout, replaced: Path) -> None:
     """Exchange what is in a folder that cannot be renamed."""
-    stay = {beside.root, home / "lost+found"}
+    stay = {beside.root, home / "lost+found", *home.glob(f"{replaced.name}-*")}
     old = [path for path in home.iterdir() if path not in stay]
     replaced.mkdir(mode=0o700)
     for path in old:

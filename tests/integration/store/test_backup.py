@@ -152,6 +152,8 @@ def test_a_manager_whose_folder_is_a_disk_of_its_own_is_restored(
             assert restored.replaced == layout.manager / "before-restore"
             assert (layout.manager / "lost+found").is_dir()
             assert not (layout.manager / "restore").exists()
+        first = layout.manager / "before-restore-1" / layout.secrets_key.relative_to(layout.manager)
+        assert first.read_bytes() == b"mine", "a second restore keeps what the first set aside"
     finally:
         subprocess.run(["umount", str(layout.manager)], check=True)
 
