@@ -218,7 +218,9 @@ async def _backup(given: argparse.Namespace, context: Context) -> ExitCode:
                 f"warning: {', '.join(volume.users)} may write to it during the copy; for a "
                 "database, stop the service first: `dray stop`, and `dray start` afterwards"
             )
-        size = await save(client, target, path)
+        size, warning = await save(client, target, path, is_in_use=bool(volume.users))
+    if warning:
+        context.warn(f"warning: {warning}")
     print(f"{given.volume} on {target.node} saved: {bytes_text(size)} in {path}", file=context.out)
     return ExitCode.CONVERGED
 
@@ -227,7 +229,7 @@ def _new_file(name: str) -> Path:
     from pathlib import Path
 
     path = Path(name).absolute()
-    if path.exists():
+    if path.exists() or path.is_symlink():
         raise UsageError(f"{path} exists already", hint="choose another name")
     return path
 
@@ -244,16 +246,18 @@ def _free_file(name: str) -> Path:
 async def _restore(given: argparse.Namespace, context: Context) -> ExitCode:
     """Check the backup, save what the volume has, and only then replace it."""
     import asyncio
-    import dataclasses
     from pathlib import Path
 
     from dray.cli.connection import connected
-    from dray.cli.storage.volume_copies import content_bytes, restore, save
+    from dray.cli.storage.volume_copies import check_backup, check_node, restore, save
     from dray.cli.views.text import bytes_text
-    from dray.errors import DrayError, FailedPrecondition
+    from dray.errors import DrayError, ErrorCode, FailedPrecondition
 
     path = Path(given.file)
-    size = bytes_text(await asyncio.to_thread(content_bytes, path))
+    backup = await asyncio.to_thread(check_backup, path)
+    size = bytes_text(backup.content_bytes)
+    if not backup.has_checksum:
+        context.warn(f"warning: {path} has no checksum: damage inside its files cannot be detected")
     async with connected(context) as client:
         target, volume = await _one(client, context, given, given.volume)
         if volume.users:
@@ -261,14 +265,16 @@ async def _restore(given: argparse.Namespace, context: Context) -> ExitCode:
                 f"{', '.join(volume.users)} uses {given.volume}",
                 hint="stop the service first: `dray stop`, and `dray start` afterwards",
             )
+        await check_node(client, target)
         before = await asyncio.to_thread(_free_file, f"{volume.name}-before-restore")
         _check(given, context, f"Replace the data of {given.volume} on {target.node} by {size}?")
         await save(client, target, before)
         print(f"the old data is in {before}", file=context.out, flush=True)
         try:
-            await restore(client, dataclasses.replace(target, is_emptied=True), path)
+            await restore(client, target, path)
         except DrayError as error:
-            error.hint = f"to undo: `dray volume restore {before} {given.volume}`"
+            if error.code not in (ErrorCode.FAILED_PRECONDITION, ErrorCode.INVALID_ARGUMENT):
+                error.hint = "the volume has all of its old data or all of the backup; retry"
             raise
     print(f"{given.volume} on {target.node} restored: {size}", file=context.out)
     return ExitCode.CONVERGED

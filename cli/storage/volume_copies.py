@@ -1,112 +1,189 @@
-"""Copies whole volumes: into a file of this machine, out of one, and from node to node."""
+"""Copies whole volumes: into a file of this machine, out of one, and from node to node.
+
+A copy is verified against manifests, which nodes read from their file systems and not from the
+archive that carries the files.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
-import hashlib
-import os
-import tarfile
-from collections.abc import AsyncIterator
+import secrets
+import tempfile
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import IO, TYPE_CHECKING, Final
 
 from dray.cli.exit_status import UsageError
-from dray.errors import DrayError, FailedPrecondition
+from dray.cli.storage.backup_files import Backup, publish, read_backup, read_entries, seal
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, InvalidRequest
 from dray.views import CopyOptions, StorageRemoval, TaskTarget
+from dray.volume_archive.entries import MANIFEST_HEADER, Entry, compare_manifests, display_path
 
 if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import VolumeTarget
 
-__all__ = ["content_bytes", "copy", "discard", "restore", "save"]
+__all__ = ["check_backup", "check_node", "copy", "discard", "restore", "save"]
 
 PIECE_BYTES: Final = 1_048_576
-_CONTENT: Final = "/."  # of the volume, without a folder around it
+_CONTENT: Final = "/."  # of the volume, without a directory around it
+_UNDELETABLE: Final = frozenset({"schg", "sappnd"})  # immutable, append only
 
 
-def content_bytes(path: Path) -> int:
-    """Read an archive to its end, and return the bytes of its files.
+def check_backup(path: Path) -> Backup:
+    """Read a backup to its end.
 
     Raises:
-        UsageError: It is not whole, or no archive.
+        UsageError: It is damaged or truncated.
     """
     try:
-        with tarfile.open(path, mode="r:") as archive:
-            return sum(member.size for member in archive if member.isfile())
-    except tarfile.TarError as error:
-        raise UsageError(f"{path} is not a complete archive of a volume: {error}") from error
+        return read_backup(path)
+    except InvalidRequest as error:
+        raise UsageError(
+            f"{path} is not a complete archive of a volume: {error.message}",
+            hint="nothing was changed; use another backup",
+        ) from error
 
 
-async def save(client: Client, volume: VolumeTarget, path: Path) -> int:
-    """Write the content of a volume into a file, which appears once it is whole; return its bytes.
+async def check_node(client: Client, volume: VolumeTarget) -> None:
+    """Check that a node can read and replace a volume exactly; it need not exist there.
 
     Raises:
-        DrayError: The copy broke off.
+        FailedPrecondition: It cannot. Earlier releases empty a volume before they restore it.
+    """
+    head = b""
+    try:
+        async with contextlib.aclosing(client.copy_from_task(_manifest_of(volume))) as pieces:
+            async for piece in pieces:
+                head += piece
+                if len(head) > len(MANIFEST_HEADER):
+                    break
+    except DrayError as error:
+        if error.code is not ErrorCode.NOT_FOUND:
+            raise
+    _check_header(head, volume)
+
+
+async def save(
+    client: Client, volume: VolumeTarget, path: Path, *, is_in_use: bool = False
+) -> tuple[int, str]:
+    """Write a volume into a new file, which appears once it is complete and verified.
+
+    Args:
+        client: The cluster.
+        volume: What to save.
+        path: The file.
+        is_in_use: Containers may write to the volume, so a difference is only a warning.
+
+    Returns:
+        The bytes of its files, and a warning or an empty text.
+
+    Raises:
+        DrayError: The copy broke off, or differs from the volume.
         OSError: The file cannot be written.
     """
-    part = path.with_name(f"{path.name}.part")
-    options = CopyOptions(TaskTarget(), _CONTENT, volume=volume)
-    file = await asyncio.to_thread(part.open, "wb")
+    partial = path.with_name(f".dray-backup-{secrets.token_hex(8)}.part")
     try:
-        with file:
-            os.fchmod(file.fileno(), 0o600)
-            async for piece in client.copy_from_task(options):
-                await asyncio.to_thread(file.write, piece)
-            await asyncio.to_thread(_sync, file.fileno())
-        size = await asyncio.to_thread(content_bytes, part)
-        await asyncio.to_thread(os.replace, part, path)
+        await asyncio.to_thread(partial.touch, 0o600, exist_ok=False)
+        with await asyncio.to_thread(partial.open, "wb") as file:
+            await _download(client, _archive_of(volume), file)
+            backup = await asyncio.to_thread(seal, file, partial)
+        warning = await _verify_backup(client, volume, partial, backup, is_in_use=is_in_use)
+        await asyncio.to_thread(publish, partial, path)
     finally:
-        await asyncio.to_thread(part.unlink, missing_ok=True)
-    return size
+        await asyncio.to_thread(partial.unlink, missing_ok=True)
+    return backup.content_bytes, warning
 
 
-def _sync(descriptor: int) -> None:
-    os.fsync(descriptor)
+async def _verify_backup(
+    client: Client, volume: VolumeTarget, path: Path, backup: Backup, *, is_in_use: bool
+) -> str:
+    """Compare a backup with its volume; return a warning or an empty text."""
+    if not backup.is_exact:
+        return (
+            f"{volume.node} could read {volume.name} only through Docker: the backup lacks ACLs, "
+            "most extended attributes, holes and fractions of seconds, and was not compared with "
+            "the volume"
+        )
+    with tempfile.TemporaryFile() as manifest:
+        await _download(client, _manifest_of(volume), manifest)
+        entries = _entries(manifest, volume)
+        difference = await asyncio.to_thread(compare_manifests, entries, read_entries(path))
+    if difference and not is_in_use:
+        raise FailedPrecondition(
+            f"the backup differs from the volume, and was not kept: {difference}",
+            hint="stop what writes to the volume, then retry",
+        )
+    return difference and f"the volume changed during the backup: {difference}"
 
 
 async def restore(client: Client, volume: VolumeTarget, path: Path) -> None:
-    """Replace the content of a volume that nothing uses by that of a file.
+    """Replace the content of an unused volume with that of a file; call `check_node` first.
 
     Raises:
-        FailedPrecondition: It broke off, or something uses the volume.
+        DrayError: The volume has its old content, or all of the new if the response was lost.
     """
-    options = CopyOptions(TaskTarget(), _CONTENT, keep_owner=True, volume=volume)
 
     async def pieces() -> AsyncIterator[bytes]:
         with await asyncio.to_thread(path.open, "rb") as file:
             while piece := await asyncio.to_thread(file.read, PIECE_BYTES):
                 yield piece
 
-    reply = await client.copy_to_task(options, pieces())
-    size = await asyncio.to_thread(os.path.getsize, path)
-    if reply.copied_bytes < size:
-        raise FailedPrecondition(f"the node received {reply.copied_bytes} of {size} bytes")
+    await client.copy_to_task(_replacement_of(volume), pieces())
 
 
 async def copy(client: Client, source: VolumeTarget, target: VolumeTarget) -> None:
-    """Copy a volume that nothing uses to another node, and compare both.
+    """Copy a volume that nothing uses to a node that lacks it, and compare both.
 
     Raises:
-        DrayError: It broke off, or the copy differs: there is none then.
+        DrayError: It broke off, or the copy differs. The source is not changed.
     """
-    there = CopyOptions(TaskTarget(), _CONTENT, keep_owner=True, volume=_emptied(target))
-    content = client.copy_from_task(CopyOptions(TaskTarget(), _CONTENT, volume=source))
+    await check_node(client, source)
+    await check_node(client, target)
+    hint = f"if a copy is left, run `dray volume rm {target.name} --node {target.node}`"
+    # After a failure here the node removes what it has created. What else is there may be the copy
+    # of another move, whose source is about to go.
     try:
-        await client.copy_to_task(there, content)
-        before, after = await asyncio.gather(_digest(client, source), _digest(client, target))
-        if before != after:
-            raise FailedPrecondition(
-                "the copy differs from the volume: something wrote to the volume meanwhile"
-            )
+        async with contextlib.aclosing(client.copy_from_task(_archive_of(source))) as archive:
+            new = dataclasses.replace(target, is_new=True)
+            await client.copy_to_task(_replacement_of(new), archive)
+    except DrayError as error:
+        error.hint = f"the volume stays on {source.node}; {hint if error.retryable else error.hint}"
+        error.hint = error.hint.removesuffix("; ")
+        raise
+    try:
+        await _verify_copy(client, source, target)
     except BaseException as error:
         if await discard(client, target) and isinstance(error, DrayError):
-            name = f"{target.name} --node {target.node}"
-            error.hint = (
-                f"a part of it may have been copied: run `dray volume rm {name}` before trying "
-                "again"
-            )
+            error.hint = f"the volume stays on {source.node}; {hint}"
         raise
+
+
+async def _verify_copy(client: Client, source: VolumeTarget, target: VolumeTarget) -> None:
+    with tempfile.TemporaryFile() as original, tempfile.TemporaryFile() as copied:
+        # The source last: the less time passes between its manifest and its removal, the better.
+        await _download(client, _manifest_of(target), copied)
+        await _download(client, _manifest_of(source), original)
+        entries = map(_check_deletable, _entries(original, source))
+        difference = await asyncio.to_thread(compare_manifests, entries, _entries(copied, target))
+    if difference:
+        raise FailedPrecondition(
+            f"the copy on {target.node} is not exact, so the volume stays on {source.node}: "
+            f"{difference}",
+            hint="stop what writes to the volume, then retry",
+        )
+
+
+def _check_deletable(entry: Entry) -> Entry:
+    """Refuse a file at which the engine would stop, halfway through removing the original."""
+    if _UNDELETABLE.intersection(entry.flags):
+        raise FailedPrecondition(
+            f"{display_path(entry.path)} is immutable or append-only, so the volume is not moved",
+            hint="clear the attribute on its node with `chattr -i -a`",
+        )
+    return entry
 
 
 async def discard(client: Client, volume: VolumeTarget) -> str:
@@ -119,35 +196,35 @@ async def discard(client: Client, volume: VolumeTarget) -> str:
     return "; ".join(filter(None, problems))
 
 
-def _emptied(target: VolumeTarget) -> VolumeTarget:
-    return dataclasses.replace(target, is_emptied=True)
+async def _download(client: Client, options: CopyOptions, file: IO[bytes]) -> None:
+    async with contextlib.aclosing(client.copy_from_task(options)) as pieces:
+        async for piece in pieces:
+            await asyncio.to_thread(file.write, piece)
 
 
-async def _digest(client: Client, volume: VolumeTarget) -> str:
-    """Return a digest of all files of a volume, with their owners and permissions."""
-    reader, writer = os.pipe()
-    reading = asyncio.create_task(asyncio.to_thread(_digest_of, reader))
-    try:
-        with os.fdopen(writer, "wb") as file:
-            options = CopyOptions(TaskTarget(), _CONTENT, volume=volume)
-            async for piece in client.copy_from_task(options):
-                await asyncio.to_thread(file.write, piece)
-    except BaseException:
-        await asyncio.wait({reading})  # it ends with the pipe
-        reading.exception()  # which is only that the archive is cut
-        raise
-    return await reading
+def _entries(manifest: IO[bytes], volume: VolumeTarget) -> Iterator[Entry]:
+    manifest.seek(0)
+    _check_header(manifest.read(len(MANIFEST_HEADER)), volume)
+    yield from map(Entry.decode, manifest)
 
 
-def _digest_of(descriptor: int) -> str:
-    entries = []
-    with os.fdopen(descriptor, "rb") as file:
-        with tarfile.open(fileobj=file, mode="r|") as archive:
-            for each in archive:
-                content = archive.extractfile(each) if each.isfile() else None
-                digest = hashlib.file_digest(content, "sha256").hexdigest() if content else ""  # type: ignore[arg-type]
-                about = (each.name, each.type, each.mode, each.uid, each.gid, each.linkname, digest)
-                entries.append(repr(about))
-        while file.read(PIECE_BYTES):  # what follows the archive's end
-            continue
-    return hashlib.sha256("\n".join(sorted(entries)).encode()).hexdigest()
+def _check_header(head: bytes, volume: VolumeTarget) -> None:
+    if not head.startswith(MANIFEST_HEADER):
+        raise FailedPrecondition(
+            f"{volume.node} or a manager runs an earlier release of dray, which cannot verify a "
+            "copy of a volume",
+            hint=f"upgrade the managers and {volume.node} first",
+        )
+
+
+def _archive_of(volume: VolumeTarget) -> CopyOptions:
+    return CopyOptions(TaskTarget(), _CONTENT, volume=volume, is_exact=True)
+
+
+def _manifest_of(volume: VolumeTarget) -> CopyOptions:
+    return CopyOptions(TaskTarget(), _CONTENT, volume=volume, is_manifest=True)
+
+
+def _replacement_of(volume: VolumeTarget) -> CopyOptions:
+    replaced = dataclasses.replace(volume, is_emptied=True)
+    return CopyOptions(TaskTarget(), _CONTENT, keep_owner=True, volume=replaced)

@@ -38,7 +38,7 @@ from dray.node.agent.session.image_fetch import fetched
 from dray.node.agent.session.image_queries import inspect_images, read_image
 from dray.node.agent.session.port_forward import connection
 from dray.node.agent.session.reports import progress_of
-from dray.node.agent.session.storage import fill_volume, parts_of, removed, volume_to_copy
+from dray.node.agent.session.storage import parts_of, removed
 from dray.node.agent.session.stream import Connection
 from dray.node.certificate.files import Certificate
 from dray.node.dns.service import NodeDns
@@ -51,6 +51,7 @@ from dray.node.runtime.interface import (
     LogStream,
     Runtime,
 )
+from dray.node.volumes.transfers import VolumeTransfers
 from dray.node_messages import MembersQuery, OpenRelay
 from dray.tls import client_channel
 from dray.views import (
@@ -74,6 +75,7 @@ from dray.views import (
     StorageRemoval,
     TaskTarget,
     UsageQuery,
+    VolumeTarget,
 )
 
 __all__ = ["RELAYS_MAX", "RelayParts", "Relays"]
@@ -109,6 +111,7 @@ class RelayParts:
         self.identity = identity
         self.clock = clock
         self.log = log
+        self.volumes = VolumeTransfers(runtime, log)
 
 
 class Relays:
@@ -414,6 +417,13 @@ class _Relay:
     # ---- copies ----------------------------------------------------------------------------------
 
     async def _copy_from(self, options: CopyOptions) -> None:
+        volume, volumes = options.volume, self._parts.volumes
+        if volume is not None and (
+            options.is_manifest or (options.is_exact and await volumes.is_readable(volume))
+        ):
+            sending = self._send_volume(volume, is_manifest=options.is_manifest)
+            await self._until_read_ends(sending, self._read_out())
+            return
         async with (
             self._place(options) as (container_id, path),
             self._parts.runtime.read_archive(
@@ -424,13 +434,21 @@ class _Relay:
                 await self._send(archive=chunk)
                 self._copied_bytes += len(chunk)
 
+    async def _send_volume(self, volume: VolumeTarget, *, is_manifest: bool) -> None:
+        pieces = self._parts.volumes.read(volume, is_manifest=is_manifest)
+        async with contextlib.aclosing(pieces):
+            async for piece in pieces:
+                await self._send(archive=piece)
+                self._copied_bytes += len(piece)
+
     async def _copy_to(self, options: CopyOptions) -> None:
-        runtime = self._parts.runtime
+        if options.volume is not None and options.volume.is_emptied:
+            cluster_id = self._parts.agent.cluster_id
+            assert cluster_id is not None
+            await self._parts.volumes.replace(options.volume, cluster_id, self._archive())
+            return
         async with self._place(options) as (container_id, path):
-            if options.volume is not None and options.volume.is_emptied:
-                await fill_volume(runtime, container_id, self._archive())
-            else:
-                await runtime.write_archive(container_id, path, self._archive())
+            await self._parts.runtime.write_archive(container_id, path, self._archive())
 
     @contextlib.asynccontextmanager
     async def _place(self, options: CopyOptions) -> AsyncIterator[tuple[str, str]]:
@@ -442,11 +460,10 @@ class _Relay:
         if options.volume is None:
             yield self._running(options.target).container_id, options.path
             return
-        cluster_id = self._parts.agent.cluster_id
-        assert cluster_id is not None
-        name = await volume_to_copy(self._parts.runtime, options.volume, cluster_id)
-        async with self._parts.runtime.open_volume(name) as container_id:
-            yield container_id, posixpath.join(VOLUME_PATH, options.path.lstrip("/"))
+        await self._parts.volumes.check_project(options.volume)
+        with self._parts.volumes.lock(options.volume.name):
+            async with self._parts.runtime.open_volume(options.volume.name) as container_id:
+                yield container_id, posixpath.join(VOLUME_PATH, options.path.lstrip("/"))
 
     async def _archive(self) -> AsyncIterator[bytes]:
         """Yield the archive that the user sends.

@@ -92,6 +92,8 @@ async def open_volume(client: EngineClient, name: str) -> AsyncIterator[str]:
         "HostConfig": {
             "Mounts": [{**mount, "VolumeOptions": {"NoCopy": True}}],
             "NetworkMode": "none",
+            # A link may lead out of the volume: what is written there would vanish unnoticed.
+            "ReadonlyRootfs": True,
         },
     }
     try:

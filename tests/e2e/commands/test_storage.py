@@ -29,7 +29,8 @@ def test_the_life_of_a_volume(cluster: Cluster, tmp_path: Path) -> None:
     """It is saved, changed, restored and moved; then it goes, and its service begins again."""
     saved, word = tmp_path / "data.tar", tmp_path / "word"
     cluster.up(COMPOSE, *WAIT)
-    cluster.dray("exec", "shop/db", "sh", "-c", "echo first >/data/word; chown -R 7 /data")
+    fill = "echo first >/data/word; chown -R 7 /data; ln -s ../etc/hostname /data/link"
+    cluster.dray("exec", "shop/db", "sh", "-c", fill)
     (listed,) = cluster.json("volume", "ls", "-p", "shop", "--size")
     assert listed["used_by"] == ["shop/db.1"]
     node, other = listed["node"], {"host1": "host2", "host2": "host1"}[listed["node"]]

@@ -1,18 +1,19 @@
-"""Volumes are made empty only where nothing is lost that is not meant."""
+"""Only a project's own volumes are replaced, and only where the engine stores them."""
 
 from __future__ import annotations
 
-import io
-import tarfile
+from collections.abc import AsyncIterator
 
 import pytest
 
 from dray.errors import FailedPrecondition, NotFound
+from dray.log import get_logger
 from dray.model import VolumeSpec
-from dray.node.agent.session.storage import top_folder, volume_to_copy
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import VolumeRequest
+from dray.node.volumes.directories import owner_offset
+from dray.node.volumes.transfers import VolumeTransfers
 from dray.views import VolumeTarget
 from tests.builders import CLUSTER_ID
 
@@ -51,34 +52,41 @@ async def test_data_of_others_stays(
     assert await runtime.ensure_volume(there) is None
     target = VolumeTarget("n1", "data", "shop", is_emptied=True, made=made)
     with pytest.raises(FailedPrecondition, match=why):
-        await volume_to_copy(runtime, target, CLUSTER_ID)
+        await VolumeTransfers(runtime, get_logger("test")).replace(target, CLUSTER_ID, _nothing())
     assert await runtime.volume_exists(there.name)
 
 
-async def test_a_volume_is_made_as_it_was() -> None:
-    """Where there is none it is made for its project, which then may read it."""
+async def _nothing() -> AsyncIterator[bytes]:
+    yield b""
+
+
+async def test_a_project_reads_only_its_own_volumes() -> None:
+    """A deployer is authorised by the project's name."""
     runtime = FakeRuntime(FakeEngine(lambda: 0.0))
-    read = VolumeTarget("n1", "data", "shop")
-    with pytest.raises(NotFound):
-        await volume_to_copy(runtime, read, CLUSTER_ID)
-    for made in (MADE, None):
-        emptied = VolumeTarget("n1", "data", "shop", is_emptied=True, made=made)
-        assert await volume_to_copy(runtime, emptied, CLUSTER_ID) == "data"
-    assert await volume_to_copy(runtime, read, CLUSTER_ID) == "data"
+    await runtime.ensure_volume(VolumeRequest("data", labels=OURS))
+    transfers = VolumeTransfers(runtime, get_logger("test"))
+    await transfers.check_project(VolumeTarget("n1", "data", "shop"))
+    for is_manifest in (False, True):
+        pieces = transfers.read(VolumeTarget("n1", "data", "bank"), is_manifest=is_manifest)
+        with pytest.raises(NotFound):
+            _ = [piece async for piece in pieces]
 
 
-def test_the_folder_of_a_volume_keeps_its_owner() -> None:
-    """Engines pass over the first entry of an archive, which says it."""
+def test_a_volume_has_readers_or_one_writer() -> None:
+    """A restore would remove the files that a backup reads."""
+    transfers = VolumeTransfers(FakeRuntime(FakeEngine(lambda: 0.0)), get_logger("test"))
+    for first, second in ((True, True), (True, False), (False, True)):
+        with (
+            transfers.lock("data", is_exclusive=first),
+            pytest.raises(FailedPrecondition, match="is running"),
+            transfers.lock("data", is_exclusive=second),
+        ):
+            pass
+    with transfers.lock("data"), transfers.lock("data"), transfers.lock("logs", is_exclusive=True):
+        pass
 
-    def archive(*names: str) -> bytes:
-        made = io.BytesIO()
-        with tarfile.open(fileobj=made, mode="w") as file:
-            for name in names:
-                entry = tarfile.TarInfo(name)
-                entry.type, entry.uid, entry.mode = tarfile.DIRTYPE, 999, 0o700
-                file.addfile(entry)
-        return made.getvalue()
 
-    with tarfile.open(fileobj=io.BytesIO(top_folder(archive("./", "./a")[:700]))) as found:
-        assert [(each.name, each.uid, each.mode) for each in found] == [("volume", 999, 0o700)]
-    assert top_folder(archive("a")) == top_folder(b"") == top_folder(b"junk" * 200) == b""
+def test_owners_are_those_that_containers_see() -> None:
+    """With `userns-remap` the engine's directory is named after root's user and group."""
+    assert owner_offset("/var/lib/docker/231072.231073/volumes/data/_data") == (231072, 231073)
+    assert owner_offset("/srv/docker/20.10/volumes/data/_data") == (0, 0)

@@ -1,0 +1,255 @@
+"""Reads the archive of a volume strictly: dray's own, the engine's, and those that tar makes.
+
+Not with `tarfile`, which takes a damaged or missing header for the end of the archive.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterator
+from typing import IO, Final
+
+from dray.errors import InvalidRequest
+from dray.volume_archive.entries import Chunk, Entry, Kind, display_path
+from dray.volume_archive.layout import (
+    BLOCK_BYTES,
+    EXACT_COMMENT,
+    EXTENTS_MAX,
+    TYPE_FLAGS,
+    XATTR_PREFIX,
+    checksum_block,
+)
+
+__all__ = ["ArchiveReader"]
+
+CHUNK_BYTES: Final = 1_048_576
+EXTENSION_BYTES_MAX: Final = 16_777_216  # the names and extended attributes of one file
+_KINDS: Final = {flag: kind for kind, flag in TYPE_FLAGS.items()} | {b"\0": Kind.FILE}
+_LONG_NAMES: Final = {b"L": "path", b"K": "linkpath"}  # GNU tar's headers, as PAX records
+_DEVICES: Final = (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE)
+_END: Final = bytes(BLOCK_BYTES)
+
+_Records = dict[str, bytes]
+
+
+class ArchiveReader:
+    """Reads an archive once, from its first byte to its last.
+
+    Attributes:
+        is_exact: A node wrote it from the file system. Known after the first entry.
+        has_checksum: It ends with a checksum, which matches. Known after the last entry.
+    """
+
+    def __init__(self, file: IO[bytes]) -> None:
+        """Read nothing yet from a buffered stream."""
+        self.is_exact = False
+        self.has_checksum = False
+        self._file = file
+        self._sha256 = hashlib.sha256()
+        self._offset = 0
+
+    @property
+    def sha256(self) -> str:
+        """The digest of all that was read, without the checksum."""
+        return self._sha256.hexdigest()
+
+    def entries(self) -> Iterator[tuple[Entry, Iterator[Chunk]]]:
+        """Yield each entry with its content, which can be read until the next one is requested.
+
+        Raises:
+            InvalidRequest: The archive is damaged or truncated. This may show only at its end.
+        """
+        count = 0
+        try:
+            while (headers := self._read_headers()) is not None:
+                header, records = headers
+                self.is_exact |= records.get("comment") == EXACT_COMMENT.encode()
+                stored_bytes = _integer(records, "size", header[124:136])
+                entry = _entry(header, records, stored_bytes)
+                chunks = self._read_content(self._read_extents(entry, records, stored_bytes))
+                yield entry, chunks
+                for _ in chunks:
+                    continue
+                self._read(-self._offset % BLOCK_BYTES)
+                count += 1
+        except ValueError as error:
+            raise self._damaged() from error
+        self._read_end()
+        if not count:
+            raise InvalidRequest("the archive has no entries")
+
+    def _read(self, size_bytes: int) -> bytes:
+        data = self._file.read(size_bytes)
+        self._offset += len(data)
+        if len(data) < size_bytes:
+            raise InvalidRequest(f"the archive is truncated after {self._offset} bytes")
+        self._sha256.update(data)
+        return data
+
+    def _damaged(self) -> InvalidRequest:
+        if self._offset <= BLOCK_BYTES:
+            return InvalidRequest("the file is damaged, compressed or not a tar archive")
+        return InvalidRequest(f"the archive is damaged before byte {self._offset}")
+
+    def _read_headers(self) -> tuple[bytes, _Records] | None:
+        """Return the next entry's header and the records that extend it; None at the end."""
+        records: _Records = {}
+        extension_bytes = 0
+        while (header := self._read(BLOCK_BYTES)) != _END:
+            if _number(header[148:156]) != sum(header[:148] + b" " * 8 + header[156:]):
+                raise self._damaged()
+            flag = header[156:157]
+            if flag not in (b"x", b"g", *_LONG_NAMES):
+                return header, records
+            size_bytes = _integer({}, "size", header[124:136])
+            extension_bytes += size_bytes
+            if extension_bytes > EXTENSION_BYTES_MAX:
+                raise self._damaged()
+            data = self._read(size_bytes + -size_bytes % BLOCK_BYTES)[:size_bytes]
+            if flag == b"x":
+                records |= _parse_records(data)
+            elif flag in _LONG_NAMES:
+                records[_LONG_NAMES[flag]] = _string(data)
+        if records:
+            raise self._damaged()
+        return None
+
+    def _read_extents(
+        self, entry: Entry, records: _Records, stored_bytes: int
+    ) -> list[tuple[int, int]]:
+        """Return offset and length of the stored parts of a file; a sparse one lists them first."""
+        if entry.kind is not Kind.FILE:
+            if stored_bytes:
+                raise self._damaged()
+            return []
+        if "GNU.sparse.realsize" not in records:
+            return [(0, stored_bytes)]
+        numbers: list[int] = []
+        rest = b""
+        while not numbers or len(numbers) <= 2 * numbers[0]:
+            *lines, rest = (rest + self._read(BLOCK_BYTES)).split(b"\n")
+            numbers += map(int, lines)
+            stored_bytes -= BLOCK_BYTES
+            if not numbers or numbers[0] > EXTENTS_MAX + 1 or len(rest) > BLOCK_BYTES:
+                raise self._damaged()
+        extents = list(zip(numbers[1::2], numbers[2::2], strict=True))
+        end = 0
+        for offset, length in extents:
+            if not end <= offset <= offset + length <= entry.size_bytes:
+                raise self._damaged()
+            end = offset + length
+        if sum(length for _, length in extents) != stored_bytes:
+            raise self._damaged()
+        return extents
+
+    def _read_content(self, extents: list[tuple[int, int]]) -> Iterator[Chunk]:
+        for offset, length in extents:
+            for start in range(offset, offset + length, CHUNK_BYTES):
+                yield start, self._read(min(CHUNK_BYTES, offset + length - start))
+
+    def _read_end(self) -> None:
+        """Read what follows the first empty block: more of them, and perhaps the checksum."""
+        if self._read(BLOCK_BYTES) != _END:
+            raise self._damaged()
+        while (block := self._file.read(BLOCK_BYTES)) == _END:
+            self._sha256.update(block)
+        if not block and self.is_exact:
+            raise InvalidRequest("the archive is truncated: its checksum is missing")
+        if block and (block != checksum_block(self.sha256) or self._file.read(1)):
+            raise InvalidRequest("the archive is damaged: its checksum does not match")
+        self.has_checksum = bool(block)
+
+
+def _entry(header: bytes, records: _Records, stored_bytes: int) -> Entry:
+    """Return the entry of a header.
+
+    Raises:
+        InvalidRequest: Its type is not supported, or its path leaves the volume.
+        ValueError: A field is malformed.
+    """
+    name = _string(header[:100])
+    if header[257:263] == b"ustar\0" and (prefix := _string(header[345:500])):
+        name = prefix + b"/" + name
+    path = _relative(records.get("GNU.sparse.name") or records.get("path") or name)
+    kind = _KINDS.get(header[156:157])
+    if kind is None or "GNU.sparse.size" in records or not (path or kind is Kind.DIRECTORY):
+        raise InvalidRequest(f"the tar entry of {display_path(path)} has an unsupported type")
+    link = records.get("linkpath") or _string(header[157:257])
+    if kind is Kind.HARD_LINK:
+        return Entry(path, kind, _relative(link))
+    if records.get("SCHILY.filetype") == b"socket":
+        kind = Kind.SOCKET
+    mtime_ns = _time(records["mtime"]) if "mtime" in records else _number(header[136:148]) * 10**9
+    size_bytes = int(records.get("GNU.sparse.realsize", stored_bytes))
+    return Entry(
+        path,
+        kind,
+        link=_decode(link) if kind is Kind.SYMLINK else "",
+        mode=0 if kind is Kind.SYMLINK else _number(header[100:108]) & 0o7777,
+        uid=_integer(records, "uid", header[108:116]),
+        gid=_integer(records, "gid", header[116:124]),
+        mtime_ns=mtime_ns,
+        size_bytes=size_bytes if kind is Kind.FILE else 0,
+        device=(_number(header[329:337]), _number(header[337:345])) if kind in _DEVICES else (0, 0),
+        xattrs=tuple(
+            sorted(
+                (key.removeprefix(XATTR_PREFIX).replace("%3D", "=").replace("%25", "%"), data.hex())
+                for key, data in records.items()
+                if key.startswith(XATTR_PREFIX)
+            )
+        ),
+        flags=tuple(filter(None, _decode(records.get("SCHILY.fflags", b"")).split(","))),
+        atime_ns=_time(records["atime"]) if "atime" in records else mtime_ns,
+    )
+
+
+def _relative(name: bytes) -> str:
+    path = "/".join(part for part in _decode(name).split("/") if part not in ("", "."))
+    if ".." in path.split("/") or "\0" in path:
+        raise InvalidRequest(f"the archive names {display_path(path)}, outside of the volume")
+    return path
+
+
+def _parse_records(data: bytes) -> _Records:
+    records: _Records = {}
+    start = 0
+    while start < len(data):
+        space = data.index(b" ", start)
+        end = start + int(data[start:space])
+        if end <= space or data[end - 1 : end] != b"\n":
+            raise ValueError("malformed PAX record")
+        key, value = data[space + 1 : end - 1].split(b"=", 1)
+        records[_decode(key)] = value
+        start = end
+    return records
+
+
+def _time(text: bytes) -> int:
+    """Return a PAX time in nanoseconds, without the rounding of a float."""
+    match = re.fullmatch(rb"(-?)(\d+)(?:\.(\d*))?", text)
+    if match is None:
+        raise ValueError("malformed PAX time")
+    return int(match[1] + match[2] + (match[3] or b"")[:9].ljust(9, b"0"))
+
+
+def _integer(records: _Records, key: str, field: bytes) -> int:
+    value = int(records[key]) if key in records else _number(field)
+    if value < 0:
+        raise ValueError(f"negative {key}")
+    return value
+
+
+def _number(field: bytes) -> int:
+    """Return a header's number, which is octal or, with the top bit set, binary."""
+    if field[0] == 0xFF:
+        return int.from_bytes(field, signed=True)
+    return int.from_bytes(field[1:]) if field[0] == 0x80 else int(_string(field).strip() or b"0", 8)
+
+
+def _string(field: bytes) -> bytes:
+    return field.partition(b"\0")[0]
+
+
+def _decode(data: bytes) -> str:
+    return data.decode(errors="surrogateescape")

@@ -1,0 +1,78 @@
+"""Finds the directory of a volume, and names the directories that a restore makes beside it."""
+
+from __future__ import annotations
+
+import os
+import re
+import secrets
+
+from dray.errors import FailedPrecondition
+
+__all__ = ["aside_path", "find_directory", "find_leftovers", "owner_offset", "staging_path"]
+
+
+def find_directory(volume: str, mountpoint: str) -> str:
+    """Return the real directory of a volume, after undoing a swap that a crash interrupted.
+
+    Args:
+        volume: Its name.
+        mountpoint: `Runtime.volume_directory` of it.
+
+    Raises:
+        FailedPrecondition: Its files cannot be read and replaced directly.
+    """
+    if not mountpoint:
+        raise FailedPrecondition(
+            f"the data of volume {volume} is not stored by this node's Docker Engine",
+            hint="copy its files with `dray volume cp`",
+        )
+    directory = os.path.realpath(mountpoint)
+    try:
+        if os.path.isdir(aside := aside_path(directory)):
+            os.rename(aside, staging_path(directory) if os.path.isdir(directory) else directory)
+        os.close(os.open(directory, os.O_RDONLY | os.O_DIRECTORY))
+        mounts = _mount_points()
+    except OSError as error:
+        raise FailedPrecondition(
+            f"the node daemon cannot open {directory}, the data of {volume}: {error.strerror}",
+            hint="run it as root in the mount namespace of the Docker Engine",
+        ) from error
+    # Removing the old data would reach into the mounted file system.
+    if mount := next((path for path in mounts if path.startswith(f"{directory}/")), None):
+        raise FailedPrecondition(
+            f"another file system is mounted in volume {volume}, at {mount!r}", hint="unmount it"
+        )
+    return directory
+
+
+def staging_path(directory: str) -> str:
+    """Return a new path for data that is not in use: unverified new data, or replaced old data."""
+    return f"{directory}.dray-staging-{secrets.token_hex(8)}"
+
+
+def aside_path(directory: str) -> str:
+    """Return where the old data is during a swap that takes several steps."""
+    return f"{directory}.dray-aside"
+
+
+def find_leftovers(directory: str) -> list[str]:
+    """Return the staging directories beside a volume's data."""
+    with os.scandir(os.path.dirname(directory)) as siblings:
+        return [
+            item.path for item in siblings if item.path.startswith(f"{directory}.dray-staging-")
+        ]
+
+
+def owner_offset(mountpoint: str) -> tuple[int, int]:
+    """Return root's user and group in containers; `userns-remap` puts them in the engine's path."""
+    match = re.search(r"/(\d{4,})\.(\d{4,})/volumes/[^/]+/_data$", mountpoint)
+    return (int(match[1]), int(match[2])) if match else (0, 0)
+
+
+def _mount_points() -> list[str]:
+    with open("/proc/self/mountinfo", "rb") as file:
+        escaped = [line.split(b" ")[4] for line in file]
+    return [
+        os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda match: bytes([int(match[1], 8)]), path))
+        for path in escaped
+    ]

@@ -1,0 +1,176 @@
+"""Unpacks an archive beside a volume's data, verifies it, and swaps the two directories."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+import tempfile
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from typing import IO, Final
+
+from dray.errors import FailedPrecondition
+from dray.node.volumes.directories import aside_path
+from dray.node.volumes.tree import FILE_TYPES, Tree, blame, is_portable, write_flags
+from dray.volume_archive.entries import (
+    Chunk,
+    Entry,
+    Kind,
+    compare_entries,
+    digest_content,
+    display_path,
+)
+from dray.volume_archive.reader import ArchiveReader
+
+__all__ = ["stage", "swap"]
+
+_AT_FDCWD: Final = -100
+_RENAME_EXCHANGE: Final = 2
+
+
+def stage(archive: IO[bytes], directory: str, staging: str, owner_offset: tuple[int, int]) -> None:
+    """Unpack an archive into a new directory, flush it to disk, and read it back.
+
+    Args:
+        archive: The new content.
+        directory: The volume's data. It is only read, for an archive that has no root directory.
+        staging: The directory to create. After a failure the caller removes it.
+        owner_offset: See `Tree`.
+
+    Raises:
+        InvalidRequest: The archive is damaged.
+        FailedPrecondition: The file system is full, or does not store something as it is.
+    """
+    with Tree(directory, owner_offset) as old, old.open("") as (root, _, _):
+        os.mkdir(staging, 0o700)
+    # The entries wait on disk, so that memory does not grow with the number of files.
+    with Tree(staging, owner_offset) as tree, tempfile.TemporaryFile(dir=staging) as spool:
+        for entry, chunks in ArchiveReader(archive).entries():
+            xattrs = tuple(xattr for xattr in entry.xattrs if is_portable(xattr[0]))
+            if not entry.path:
+                root = replace(entry, xattrs=xattrs)
+                continue
+            with blame("write", entry.path):
+                digest = _create(tree, entry, chunks)
+                spool.write(replace(entry, xattrs=xattrs, digest=digest).encode())
+        spool.write(root.encode())
+
+        def entries() -> Iterator[Entry]:
+            spool.seek(0)
+            return map(Entry.decode, spool)
+
+        # Afterwards, since new files change a directory's time and inherit its default ACL.
+        for entry in entries():
+            _set_metadata(tree, entry)
+        _sync_file_system(spool.fileno())
+        for entry in entries():
+            with blame("read", entry.path):
+                if difference := _verify(tree, entry):
+                    raise FailedPrecondition(f"the file system altered the copy: {difference}")
+
+
+def swap(directory: str, staging: str) -> None:
+    """Exchange two directories, in one step if the file system can."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    paths = (_AT_FDCWD, os.fsencode(staging), _AT_FDCWD, os.fsencode(directory))
+    if libc.renameat2(*paths, _RENAME_EXCHANGE):
+        code = ctypes.get_errno()
+        if code not in (errno.EINVAL, errno.ENOSYS):
+            raise OSError(code, os.strerror(code))
+        _swap_in_steps(directory, staging)
+    parent = os.open(os.path.dirname(directory), os.O_RDONLY)
+    try:
+        os.fsync(parent)
+    except OSError as error:
+        raise FailedPrecondition(
+            f"the volume was replaced, but a power cut may undo that: {error.strerror}"
+        ) from error
+    finally:
+        os.close(parent)
+
+
+def _swap_in_steps(directory: str, staging: str) -> None:
+    """Swap by three renames, as ZFS before 2.2 needs; `find_directory` undoes an unfinished one."""
+    aside = aside_path(directory)
+    os.rename(directory, aside)
+    try:
+        os.rename(staging, directory)
+    except OSError:
+        os.rename(aside, directory)
+        raise
+    os.rename(aside, staging)
+
+
+def _create(tree: Tree, entry: Entry, chunks: Iterable[Chunk]) -> str:
+    """Create a file without its metadata; return the digest of a regular file's content."""
+    if entry.kind is Kind.HARD_LINK:
+        parent, name = os.path.split(tree.locate(entry.link))
+        source = os.open(parent, os.O_PATH)
+        try:
+            location = tree.locate(entry.path, make_parents=True)
+            os.link(name, location, src_dir_fd=source, follow_symlinks=False)
+        finally:
+            os.close(source)
+        return ""
+    location = tree.locate(entry.path, make_parents=True)
+    if entry.kind is Kind.FILE:
+        with open(location, "xb") as file:
+            digest = digest_content(_write_chunks(file, chunks))
+            file.truncate(entry.size_bytes)
+        return digest
+    if entry.kind is Kind.SYMLINK:
+        os.symlink(entry.link, location)
+    elif entry.kind is not Kind.DIRECTORY:
+        os.mknod(location, FILE_TYPES[entry.kind] | 0o600, os.makedev(*entry.device))
+    elif os.path.islink(location) or not os.path.isdir(location):  # its files may come first
+        os.mkdir(location, 0o700)
+    return ""
+
+
+def _write_chunks(file: IO[bytes], chunks: Iterable[Chunk]) -> Iterator[Chunk]:
+    for offset, data in chunks:
+        file.seek(offset)
+        file.write(data)
+        yield offset, data
+
+
+def _set_metadata(tree: Tree, entry: Entry) -> None:
+    """Set owner, attributes, mode and times. A new owner clears setuid bits and capabilities."""
+    if entry.kind is Kind.HARD_LINK:
+        return
+    with blame("set the owner of", entry.path):
+        location = tree.locate(entry.path)
+        uid, gid = entry.uid + tree.owner_offset[0], entry.gid + tree.owner_offset[1]
+        os.chown(location, uid, gid, follow_symlinks=False)
+    with blame("set the extended attributes of", entry.path):
+        with tree.open(entry.path) as (inherited, _, _):
+            for name, _ in inherited.xattrs:
+                os.removexattr(location, name, follow_symlinks=False)
+        for name, value in entry.xattrs:
+            os.setxattr(location, name, bytes.fromhex(value), follow_symlinks=False)
+    with blame("set the mode and times of", entry.path):
+        if entry.kind is not Kind.SYMLINK:
+            os.chmod(location, entry.mode)
+        os.utime(location, ns=(entry.atime_ns, entry.mtime_ns), follow_symlinks=False)
+    if entry.flags or inherited.flags:
+        with blame("set the chattr attributes of", entry.path), tree.open(entry.path) as opened:
+            write_flags(opened[2], entry.flags)
+
+
+def _sync_file_system(descriptor: int) -> None:
+    """Flush all files at once: a call for each takes milliseconds."""
+    if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def _verify(tree: Tree, expected: Entry) -> str:
+    """Return how a file differs from its entry; empty: it does not."""
+    if expected.kind is Kind.HARD_LINK:
+        first, second = (os.lstat(tree.locate(path)) for path in (expected.link, expected.path))
+        is_linked = os.path.samestat(first, second)
+        return "" if is_linked else f"{display_path(expected.path)} is not a hard link"
+    with tree.open(expected.path) as (actual, _, descriptor):
+        if actual.kind is Kind.FILE:
+            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)  # read it from the disk
+        return compare_entries(expected, tree.add_digest(actual, descriptor))

@@ -1,0 +1,255 @@
+"""Reads and replaces whole volumes for backups, restores and moves."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import sys
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
+from dray.log import Logger
+from dray.model import is_in_engine
+from dray.names import ClusterId
+from dray.node.core.volumes import LABEL_VOLUME_PROJECT, volume_request
+from dray.node.runtime.interface import Runtime
+from dray.node.volumes.directories import find_directory, find_leftovers, owner_offset, staging_path
+from dray.views import VolumeTarget
+from dray.volume_archive.entries import MANIFEST_HEADER
+
+__all__ = ["VolumeTransfers"]
+
+PIECE_BYTES: Final = 65_536
+# UTF-8 mode: the names of files are decoded alike on all nodes, whatever their locale.
+_WORKER: Final = (sys.executable, "-P", "-X", "utf8", "-m", "dray.node.volumes.worker")
+
+
+@dataclass(frozen=True, slots=True)
+class _Location:
+    """Where the files of a volume are, and the offset of their owners."""
+
+    directory: str
+    owner_offset: tuple[int, int]
+
+
+class VolumeTransfers:
+    """The transfers of a node. A volume has any number of readers, or one writer."""
+
+    def __init__(self, runtime: Runtime, log: Logger) -> None:
+        """Start without transfers."""
+        self._runtime = runtime
+        self._log = log
+        self._active: list[tuple[str, bool]] = []  # volume, and whether it is being replaced
+
+    async def check_project(self, target: VolumeTarget) -> None:
+        """Check that a volume belongs to the project that the caller was authorised for.
+
+        Raises:
+            NotFound: The project has no such volume here.
+        """
+        if target.project and not await self._is_of_project(target):
+            raise NotFound(f"project {target.project} has no volume {target.name} on this node")
+
+    @contextlib.contextmanager
+    def lock(self, name: str, *, is_exclusive: bool = False) -> Iterator[None]:
+        """Keep a volume from being replaced; if exclusive, also from being copied.
+
+        Raises:
+            FailedPrecondition: Another transfer is in the way.
+        """
+        if (name, True) in self._active or (is_exclusive and (name, False) in self._active):
+            raise FailedPrecondition(
+                f"another copy, backup, restore or move of volume {name} is running on this node",
+                hint="retry when it has finished",
+            )
+        self._active.append((name, is_exclusive))
+        try:
+            yield
+        finally:
+            self._active.remove((name, is_exclusive))
+
+    async def is_readable(self, target: VolumeTarget) -> bool:
+        """Return whether a volume's files can be read without the engine."""
+        await self.check_project(target)
+        with self.lock(target.name):
+            try:
+                await self._locate(target.name)
+            except FailedPrecondition:
+                return False
+        return True
+
+    async def read(self, target: VolumeTarget, *, is_manifest: bool) -> AsyncGenerator[bytes, None]:
+        """Yield a volume's exact archive, or its manifest.
+
+        A manifest's header comes before any error: it tells the caller that this node knows them.
+        """
+        if is_manifest:
+            yield MANIFEST_HEADER
+        await self.check_project(target)
+        with self.lock(target.name):
+            location = await self._locate(target.name)
+            async with _worker("manifest" if is_manifest else "archive", location) as process:
+                assert process.stdout is not None
+                while piece := await process.stdout.read(PIECE_BYTES):
+                    yield piece
+
+    async def replace(
+        self, target: VolumeTarget, cluster_id: ClusterId, archive: AsyncIterator[bytes]
+    ) -> None:
+        """Replace all files of a volume, which is created if it is missing.
+
+        Until the new files are on disk and verified, the old ones are not touched.
+
+        Raises:
+            DrayError: The volume is as it was, unless the message says otherwise.
+        """
+        with self.lock(target.name, is_exclusive=True):
+            is_created = await self._ensure_volume(target, cluster_id)
+            try:
+                await self._replace_files(target.name, archive)
+            except BaseException as error:
+                # An empty volume would look like lost data.
+                if is_created and not isinstance(error, asyncio.CancelledError):
+                    with contextlib.suppress(DrayError):
+                        await self._runtime.remove_volume(target.name)
+                raise
+
+    async def _replace_files(self, name: str, archive: AsyncIterator[bytes]) -> None:
+        location = await self._locate(name)
+        await self._check_unused(name)
+        await self._sweep(location)
+        staging, is_staged = staging_path(location.directory), False
+        try:
+            async with _worker("stage", location, staging) as process:
+                await _feed(process, archive)
+            await self._check_unused(name)
+            is_staged = True
+            async with _worker("swap", location, staging):
+                pass
+        except BaseException as error:
+            if isinstance(error, DrayError) and not is_staged:
+                error.hint = error.hint or "the volume was not changed"
+            if not isinstance(error, asyncio.CancelledError):  # the daemon's stop cannot wait
+                await self._sweep(location)
+            raise
+        await self._keep_if_mounted(name, staging)
+        await self._sweep(location)
+
+    async def _keep_if_mounted(self, name: str, old: str) -> None:
+        """Keep the old files if a container has started just before the swap: it writes to them."""
+        users: tuple[str, ...] = ()
+        with contextlib.suppress(DrayError):  # an engine that is down starts none
+            users = await self._users(name)
+        if users:
+            kept = old.replace(".dray-staging-", ".before-restore-")
+            await asyncio.to_thread(os.rename, old, kept)
+            raise FailedPrecondition(
+                f"volume {name} was replaced, but {', '.join(users)} started at that moment and "
+                f"may still use the old data, which is kept in {kept} on the node",
+                hint="restart the service, then remove that directory",
+            )
+
+    async def _sweep(self, location: _Location) -> None:
+        """Remove staging directories, also those that a crash has left."""
+        try:
+            if await asyncio.to_thread(find_leftovers, location.directory):
+                async with _worker("sweep", location):
+                    pass
+        except (DrayError, OSError) as error:
+            self._log.warning("staging not removed", path=location.directory, error=str(error))
+
+    async def _ensure_volume(self, target: VolumeTarget, cluster_id: ClusterId) -> bool:
+        """Check that a volume may be replaced, create a missing one, and return whether it was."""
+        if not target.project:
+            raise FailedPrecondition(
+                f"volume {target.name} does not belong to a project of the cluster"
+            )
+        if await self._runtime.volume_exists(target.name):
+            if not await self._is_of_project(target):
+                raise FailedPrecondition(
+                    f"volume {target.name} on this node does not belong to project {target.project}"
+                )
+            if target.is_new:
+                raise FailedPrecondition(f"this node has a volume {target.name} already")
+            return False
+        if target.made is None:
+            raise NotFound(f"project {target.project} has no volume {target.name} on this node")
+        request = volume_request(target.made, target.project, cluster_id)
+        if not is_in_engine(request.driver, request.driver_opts):
+            raise FailedPrecondition(
+                f"the data of volume {target.name} is not stored by this node's Docker Engine",
+                hint="copy its files with `dray volume cp`",
+            )
+        if (refused := await self._runtime.ensure_volume(request)) is not None:
+            raise FailedPrecondition(refused.message)
+        return True
+
+    async def _is_of_project(self, target: VolumeTarget) -> bool:
+        volumes = await self._runtime.volumes((LABEL_VOLUME_PROJECT, target.project))
+        return any(volume.name == target.name for volume in volumes)
+
+    async def _locate(self, name: str) -> _Location:
+        mountpoint = await self._runtime.volume_directory(name)
+        directory = await asyncio.to_thread(find_directory, name, mountpoint)
+        return _Location(directory, owner_offset(mountpoint))
+
+    async def _users(self, name: str) -> tuple[str, ...]:
+        volumes = (await self._runtime.storage(with_sizes=False)).volumes
+        return next((volume.users for volume in volumes if volume.name == name), ())
+
+    async def _check_unused(self, name: str) -> None:
+        if users := await self._users(name):
+            raise FailedPrecondition(f"{', '.join(users)} uses volume {name}", hint="stop it first")
+
+
+@contextlib.asynccontextmanager
+async def _worker(
+    action: str, location: _Location, staging: str = ""
+) -> AsyncIterator[asyncio.subprocess.Process]:
+    """Run a worker, and wait for it when the block ends; if the block fails it is killed.
+
+    Raises:
+        DrayError: The worker failed.
+    """
+    arguments = (action, location.directory, *map(str, location.owner_offset), staging)
+    pipe = asyncio.subprocess.PIPE
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *_WORKER, *arguments, stdin=pipe, stdout=pipe, stderr=pipe
+        )
+    except OSError as error:
+        raise FailedPrecondition(f"cannot start the process that copies: {error}") from error
+    assert process.stdin is not None
+    try:
+        yield process
+        process.stdin.close()
+        _, report = await process.communicate()
+    except BaseException:
+        with contextlib.suppress(ProcessLookupError):
+            process.kill()
+        process.stdin.close()
+        await process.communicate()
+        raise
+    if process.returncode:
+        last_line = report.decode(errors="replace").strip().rpartition("\n")[2]
+        try:
+            code, message = json.loads(last_line)
+        except ValueError:
+            cause = last_line[:300] or f"exit status {process.returncode}"
+            raise FailedPrecondition(f"the process that copies has failed: {cause}") from None
+        raise DrayError(message, code=ErrorCode(code))
+
+
+async def _feed(process: asyncio.subprocess.Process, archive: AsyncIterator[bytes]) -> None:
+    """Write an archive to a worker until it exits, which then reports the cause."""
+    assert process.stdin is not None
+    async for piece in archive:
+        try:
+            process.stdin.write(piece)
+            await process.stdin.drain()
+        except ConnectionError:
+            return

@@ -1,0 +1,258 @@
+"""Reads the files below a directory with all their metadata, and removes them.
+
+This runs as root on files that containers write. Each path is therefore resolved one name at a time
+and never through a symbolic link, which also lifts the limit on the length of a path.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+import stat
+import struct
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from typing import Final, Self
+
+from dray.errors import FailedPrecondition
+from dray.volume_archive.entries import Chunk, Entry, Kind, digest_content, display_path
+from dray.volume_archive.layout import EXTENTS_MAX
+
+__all__ = [
+    "FILE_TYPES",
+    "Tree",
+    "blame",
+    "find_extents",
+    "is_portable",
+    "read_chunks",
+    "remove_tree",
+    "write_flags",
+]
+
+CHUNK_BYTES: Final = 1_048_576
+FILE_TYPES: Final = {
+    Kind.FILE: stat.S_IFREG,
+    Kind.DIRECTORY: stat.S_IFDIR,
+    Kind.SYMLINK: stat.S_IFLNK,
+    Kind.FIFO: stat.S_IFIFO,
+    Kind.SOCKET: stat.S_IFSOCK,
+    Kind.CHARACTER_DEVICE: stat.S_IFCHR,
+    Kind.BLOCK_DEVICE: stat.S_IFBLK,
+}
+_KINDS: Final = {file_type: kind for kind, file_type in FILE_TYPES.items()}
+# The attributes of `chattr` that change behaviour; the others tune one kind of file system.
+_FLAGS: Final = {
+    "sync": 0x8,
+    "schg": 0x10,  # immutable
+    "sappnd": 0x20,  # append only
+    "nodump": 0x40,
+    "noatime": 0x80,
+    "dirsync": 0x10000,
+}
+_GET_FLAGS: Final = 0x80006601 | struct.calcsize("l") << 16  # FS_IOC_GETFLAGS
+_SET_FLAGS: Final = 0x40006602 | struct.calcsize("l") << 16  # FS_IOC_SETFLAGS
+_UNSUPPORTED: Final = (errno.ENOTTY, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS)
+_VANISHED: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+_DIRECTORY: Final = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW
+
+
+@contextlib.contextmanager
+def blame(action: str, path: str) -> Iterator[None]:
+    """Turn a failure of the file system into an error that names the volume's file."""
+    try:
+        yield
+    except (OSError, OverflowError, ValueError) as error:
+        cause = error.strerror if isinstance(error, OSError) else error
+        raise FailedPrecondition(f"cannot {action} {display_path(path)}: {cause}") from error
+
+
+def is_portable(xattr: str) -> bool:
+    """Return whether an extended attribute is data; the node's policy or XFS derive the others."""
+    return not xattr.startswith(("security.selinux", "security.evm", "trusted.SGI_ACL_"))
+
+
+class Tree:
+    """A directory and all that is below it.
+
+    Attributes:
+        owner_offset: The user and group that are root in containers, with `userns-remap`.
+    """
+
+    def __init__(self, directory: str, owner_offset: tuple[int, int] = (0, 0)) -> None:
+        """Open the directory."""
+        self.owner_offset = owner_offset
+        self._root = os.open(directory, _DIRECTORY)
+        self._parent = os.dup(self._root)
+        self._parent_path = ""
+
+    def __enter__(self) -> Self:
+        """Return the tree."""
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Close it."""
+        os.close(self._parent)
+        os.close(self._root)
+
+    def locate(self, path: str, *, make_parents: bool = False) -> str:
+        """Return a short name for a path, valid until the next call; only its end may be a link."""
+        parent_path, _, name = path.rpartition("/")
+        if parent_path != self._parent_path:
+            parent = os.dup(self._root)
+            try:
+                for part in filter(None, parent_path.split("/")):
+                    if make_parents:
+                        with contextlib.suppress(FileExistsError):
+                            os.mkdir(part, 0o755, dir_fd=parent)
+                    above, parent = parent, os.open(part, _DIRECTORY, dir_fd=parent)
+                    os.close(above)
+                parent, self._parent, self._parent_path = self._parent, parent, parent_path
+            finally:
+                os.close(parent)
+        return f"/proc/self/fd/{self._parent}/{name or '.'}"
+
+    @contextlib.contextmanager
+    def open(self, path: str) -> Iterator[tuple[Entry, os.stat_result, int]]:
+        """Give a file's entry, its status, and a descriptor: readable for a file or directory."""
+        location = self.locate(path)
+        with contextlib.ExitStack() as stack:
+            # Only what is known to be a file is really opened: opening a device has effects.
+            descriptor = os.open(location, os.O_PATH | os.O_NOFOLLOW)
+            stack.callback(os.close, descriptor)
+            status = os.fstat(descriptor)
+            kind = _KINDS[stat.S_IFMT(status.st_mode)]
+            flags = 0
+            if kind in (Kind.FILE, Kind.DIRECTORY):
+                descriptor = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY | os.O_NOATIME)
+                stack.callback(os.close, descriptor)
+                flags = _read_flags(descriptor)
+            uid, gid = status.st_uid - self.owner_offset[0], status.st_gid - self.owner_offset[1]
+            if min(uid, gid) < 0:
+                raise OSError(errno.EOVERFLOW, "its owner is outside of the engine's userns-remap")
+            entry = Entry(
+                path,
+                kind,
+                link=os.readlink("", dir_fd=descriptor) if kind is Kind.SYMLINK else "",
+                mode=0 if kind is Kind.SYMLINK else stat.S_IMODE(status.st_mode),
+                uid=uid,
+                gid=gid,
+                mtime_ns=status.st_mtime_ns,
+                size_bytes=status.st_size if kind is Kind.FILE else 0,
+                device=(os.major(status.st_rdev), os.minor(status.st_rdev)),
+                xattrs=_read_xattrs(location),
+                flags=tuple(name for name, bit in _FLAGS.items() if flags & bit),
+                atime_ns=status.st_atime_ns,
+            )
+            yield entry, status, descriptor
+
+    def walk(self) -> Iterator[tuple[Entry, int]]:
+        """Yield each entry in a manifest's order, with a descriptor that is open until the next.
+
+        Files that a running container removes meanwhile are left out.
+        """
+        first_names: dict[tuple[int, int, int], str] = {}
+        pending = [""]
+        while pending:
+            path = pending.pop()
+            with contextlib.ExitStack() as stack:
+                with blame("read", path):
+                    try:
+                        entry, status, descriptor = stack.enter_context(self.open(path))
+                        names = os.listdir(descriptor) if entry.kind is Kind.DIRECTORY else []
+                    except OSError as error:
+                        if path and error.errno in _VANISHED:
+                            continue
+                        raise
+                pending += (os.path.join(path, name) for name in sorted(names, reverse=True))
+                if entry.kind is not Kind.DIRECTORY and status.st_nlink > 1:
+                    # With the time, since a new file may reuse the inode of a removed one.
+                    inode = (status.st_dev, status.st_ino, status.st_mtime_ns)
+                    if (first := first_names.setdefault(inode, path)) != path:
+                        entry = Entry(path, Kind.HARD_LINK, first)
+                yield entry, descriptor
+
+    @staticmethod
+    def add_digest(entry: Entry, descriptor: int) -> Entry:
+        """Return an entry with the digest of its content, if it is a regular file."""
+        if entry.kind is not Kind.FILE:
+            return entry
+        chunks = read_chunks(descriptor, find_extents(descriptor, entry.size_bytes))
+        return replace(entry, digest=digest_content(chunks))
+
+
+def find_extents(descriptor: int, size_bytes: int) -> list[tuple[int, int]]:
+    """Return offset and length of each part of a file that is not a hole."""
+    extents: list[tuple[int, int]] = []
+    end = 0
+    while end < size_bytes:
+        try:
+            start = os.lseek(descriptor, end, os.SEEK_DATA)
+            end = min(os.lseek(descriptor, start, os.SEEK_HOLE), size_bytes)
+        except OSError as error:
+            if error.errno != errno.ENXIO:  # nothing but a hole is left
+                raise
+            break
+        if len(extents) == EXTENTS_MAX - 1:
+            end = size_bytes
+        if start < end:
+            extents.append((start, end - start))
+    return extents
+
+
+def read_chunks(descriptor: int, extents: Iterable[tuple[int, int]]) -> Iterator[Chunk]:
+    """Yield exactly the bytes of some extents; zeros for what a container has cut off meanwhile."""
+    for start, length in extents:
+        offset, end = start, start + length
+        while offset < end:
+            size_bytes = min(CHUNK_BYTES, end - offset)
+            data = os.pread(descriptor, size_bytes, offset) or bytes(size_bytes)
+            yield offset, data
+            offset += len(data)
+
+
+def write_flags(descriptor: int, names: Iterable[str]) -> None:
+    """Set these attributes of `chattr` and clear the others."""
+    old = _read_flags(descriptor)
+    new = old & ~sum(_FLAGS.values()) | sum(_FLAGS.get(name, 0) for name in set(names))
+    if new != old:
+        fcntl.ioctl(descriptor, _SET_FLAGS, struct.pack("I4x", new))
+
+
+def remove_tree(directory: str) -> None:
+    """Remove a directory with all its files, also immutable ones."""
+    directories = []
+    with Tree(directory) as tree:
+        for entry, descriptor in tree.walk():
+            if entry.flags:
+                write_flags(descriptor, ())
+            if entry.kind is Kind.DIRECTORY:
+                directories.append(entry.path)
+            else:
+                os.unlink(tree.locate(entry.path))
+        for path in reversed(directories[1:]):
+            os.rmdir(tree.locate(path))
+    os.rmdir(directory)
+
+
+def _read_flags(descriptor: int) -> int:
+    try:
+        return int(struct.unpack("I4x", fcntl.ioctl(descriptor, _GET_FLAGS, bytes(8)))[0])
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            raise
+        return 0
+
+
+def _read_xattrs(location: str) -> tuple[tuple[str, str], ...]:
+    try:
+        names = os.listxattr(location, follow_symlinks=False)
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            raise
+        return ()
+    return tuple(
+        (name, os.getxattr(location, name, follow_symlinks=False).hex())
+        for name in sorted(filter(is_portable, names))
+    )

@@ -1,0 +1,79 @@
+"""The process that reads or writes a volume's files: `worker ACTION DIRECTORY UID GID [STAGING]`.
+
+A process of its own keeps hashing and slow disks from delaying the daemon, and can be killed. Data
+passes through standard input and output. A failure is a line of JSON on standard error.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import sys
+from typing import IO
+
+from dray.errors import DrayError, FailedPrecondition
+from dray.node.volumes.directories import find_leftovers
+from dray.node.volumes.staging import stage, swap
+from dray.node.volumes.tree import Tree, blame, find_extents, read_chunks, remove_tree
+from dray.volume_archive.writer import ArchiveWriter
+
+__all__ = ["main", "write_archive", "write_manifest"]
+
+
+def write_archive(tree: Tree, file: IO[bytes]) -> None:
+    """Write all files of a tree as an archive."""
+    writer = ArchiveWriter(file)
+    for entry, descriptor in tree.walk():
+        with blame("read", entry.path):
+            extents = find_extents(descriptor, entry.size_bytes)
+            writer.add(entry, extents, read_chunks(descriptor, extents))
+    writer.finish()
+
+
+def write_manifest(tree: Tree, file: IO[bytes]) -> None:
+    """Write a manifest's line for each file of a tree."""
+    for entry, descriptor in tree.walk():
+        with blame("read", entry.path):
+            file.write(tree.add_digest(entry, descriptor).encode())
+        if not entry.path:
+            file.flush()  # a caller may only want to know that the volume can be read
+
+
+def main(action: str, directory: str, uid: str, gid: str, staging: str = "") -> int:
+    """Perform one action, and return the exit status."""
+    offset = (int(uid), int(gid))
+    try:
+        match action:
+            case "archive" | "manifest":
+                write = write_archive if action == "archive" else write_manifest
+                with Tree(directory, offset) as tree:
+                    write(tree, sys.stdout.buffer)
+            case "stage":
+                stage(sys.stdin.buffer, directory, staging, offset)
+            case "swap":
+                swap(directory, staging)
+            case _:
+                assert action == "sweep"
+                for leftover in find_leftovers(directory):
+                    remove_tree(leftover)
+    except (DrayError, OSError) as error:
+        failure = _first_cause(error)
+        with contextlib.suppress(OSError):
+            print(json.dumps([failure.code.value, failure.message]), file=sys.stderr)
+        return 1
+    return 0
+
+
+def _first_cause(error: DrayError | OSError) -> DrayError:
+    """Return the error to report: on a full disk, closing a file fails after writing has."""
+    if isinstance(error, DrayError):
+        return error
+    if isinstance(error.__context__, DrayError | OSError):
+        return _first_cause(error.__context__)
+    return FailedPrecondition(f"cannot access the volume's directory: {error.strerror or error}")
+
+
+if __name__ == "__main__":
+    os.umask(0o022)
+    sys.exit(main(*sys.argv[1:]))

@@ -1,0 +1,330 @@
+"""Backups, restores and moves are exact, and a failure leaves the old data as it was."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import io
+import os
+import subprocess
+import tarfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from dray.cli.exit_status import UsageError
+from dray.cli.storage import volume_copies
+from dray.errors import DrayError, FailedPrecondition, Unavailable
+from dray.log import get_logger
+from dray.model import VolumeSpec
+from dray.node.agent.session.storage import removed
+from dray.node.runtime.fake.adapter import FakeRuntime
+from dray.node.runtime.fake.engine import FakeEngine
+from dray.node.runtime.interface import VolumeRequest
+from dray.node.volumes import staging
+from dray.node.volumes.directories import aside_path, find_directory, staging_path
+from dray.node.volumes.transfers import VolumeTransfers
+from dray.node.volumes.tree import Tree, write_flags
+from dray.views import VolumeTarget
+from tests.builders import CLUSTER_ID
+from tests.integration.node.volume_files import describe, fill, fill_deep
+
+FIRST, SECOND = VolumeTarget("n1", "data", "shop"), VolumeTarget("n2", "data", "shop")
+
+
+class Cluster:
+    """A client of two nodes with real directories; the first one has the volume."""
+
+    def __init__(self, top: Path) -> None:
+        self.engines = {node: FakeEngine(lambda: 0.0) for node in ("n1", "n2")}
+        self.runtimes = {node: FakeRuntime(engine) for node, engine in self.engines.items()}
+        self.transfers = {
+            node: VolumeTransfers(runtime, get_logger("test"))
+            for node, runtime in self.runtimes.items()
+        }
+        self.first, self.second = top / "n1/_data", top / "n2/_data"
+        for node, directory in (("n1", self.first), ("n2", self.second)):
+            directory.mkdir(parents=True)
+            self.engines[node].volume_directories["data"] = str(directory)
+        request = VolumeRequest("data", labels=(("dray.project", "shop"),))
+        asyncio.run(self.runtimes["n1"].ensure_volume(request))
+        (self.first / "old").write_text("old")
+        self.before_manifest = lambda: None
+        self.alter = lambda archive: archive
+
+    async def copy_from_task(self, options):
+        """Yield an archive or a manifest."""
+        if options.is_manifest:
+            await asyncio.to_thread(self.before_manifest)
+        transfers = self.transfers[options.volume.node]
+        pieces = transfers.read(options.volume, is_manifest=options.is_manifest)
+        async with contextlib.aclosing(pieces):
+            async for piece in pieces:
+                yield piece
+
+    async def copy_to_task(self, options, archive):
+        """Replace a volume."""
+        target = dataclasses.replace(options.volume, made=VolumeSpec("data", "data"))
+        await self.transfers[target.node].replace(target, CLUSTER_ID, self.alter(archive))
+
+    def remove_storage(self, node, removal):
+        """Remove a volume from an engine."""
+        return removed(self.runtimes[node], removal)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Cluster:
+    """Two nodes."""
+    return Cluster(tmp_path)
+
+
+@contextlib.contextmanager
+def mounted(directory: Path, *options: str) -> Iterator[None]:
+    """Mount a file system in memory."""
+    subprocess.run(["mount", *options, "none", directory], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", directory], check=True)
+
+
+def _backup(cluster: Cluster, path: Path, *, is_in_use: bool = False) -> str:
+    return asyncio.run(volume_copies.save(cluster, FIRST, path, is_in_use=is_in_use))[1]
+
+
+def _restore(cluster: Cluster, path: Path) -> None:
+    asyncio.run(volume_copies.restore(cluster, FIRST, path))
+
+
+def _move(cluster: Cluster) -> None:
+    asyncio.run(volume_copies.copy(cluster, FIRST, SECOND))
+
+
+def _assert_refused(cluster: Cluster, path: Path, cause: str) -> None:
+    """A restore fails, and leaves the data and nothing beside it."""
+    before = describe(cluster.first)
+    with pytest.raises(DrayError, match=cause):
+        _restore(cluster, path)
+    assert describe(cluster.first) == before
+    assert os.listdir(cluster.first.parent) == ["_data"]
+
+
+def _tar(path: Path, *entries: tuple[str, bytes, str], size_bytes: int = 0) -> Path:
+    with tarfile.open(path, mode="w") as archive:
+        for name, kind, link in entries:
+            entry = tarfile.TarInfo(name)
+            entry.type, entry.linkname = kind, link
+            entry.size = size_bytes if entry.isfile() else 0
+            archive.addfile(entry, io.BytesIO(b"x" * entry.size))
+    return path
+
+
+def test_everything_survives_a_backup_and_a_move(cluster: Cluster, tmp_path: Path) -> None:
+    """Also a file of a terabyte with holes, and a path that no system call takes."""
+    fill(cluster.first)
+    fill_deep(cluster.first)
+    original = describe(cluster.first)
+    assert _backup(cluster, tmp_path / "backup") == ""
+    (cluster.first / "ledger").write_text("changed")
+    (cluster.first / "newer").touch()
+    _restore(cluster, tmp_path / "backup")
+    assert describe(cluster.first) == original
+    assert os.listdir(cluster.first.parent) == ["_data"]
+    _move(cluster)
+    assert describe(cluster.second) == original
+
+
+def test_tar_reads_a_backup_and_makes_one(cluster: Cluster, tmp_path: Path) -> None:
+    """The data never depends on dray. Sockets and linked FIFOs are beyond tar."""
+    fill(cluster.first)
+    (cluster.first / "socket").unlink()
+    (cluster.first / "fifo").unlink()
+    os.removexattr(cluster.first, "system.posix_acl_default")  # tar would let files inherit it
+    os.removexattr(cluster.first / "shared", "system.posix_acl_default")
+    (cluster.first / "empty").touch()  # and reads times before 1970 in its own way
+    original = describe(cluster.first)
+    _backup(cluster, tmp_path / "backup")
+    tar = ["tar", "--xattrs", "--xattrs-include=*", "--numeric-owner", "-C", cluster.second]
+    subprocess.run([*tar, "-xpf", tmp_path / "backup"], check=True)
+    assert describe(cluster.second) == original
+    subprocess.run([*tar, "--format=posix", "-cSf", tmp_path / "by-tar", "."], check=True)
+    _restore(cluster, tmp_path / "by-tar")
+    assert describe(cluster.first) == original
+
+
+@pytest.mark.parametrize("tar_format", [tarfile.PAX_FORMAT, tarfile.GNU_FORMAT])
+def test_a_backup_of_an_earlier_release_is_restored(cluster, tmp_path, tar_format) -> None:
+    """It has no checksum, and its root directory has an owner."""
+    (cluster.second / ("ü" * 100)).write_text("42")
+    (cluster.second / "link").symlink_to("../etc/hostname")
+    os.chown(cluster.second, 999, 999)
+    with tarfile.open(tmp_path / "backup", mode="w", format=tar_format) as archive:
+        archive.add(cluster.second, ".")
+    assert not volume_copies.check_backup(tmp_path / "backup").has_checksum
+    _restore(cluster, tmp_path / "backup")
+    assert sorted(os.listdir(cluster.first)) == ["link", "ü" * 100]
+    assert (cluster.first / ("ü" * 100)).read_text() == "42"
+    assert cluster.first.stat().st_uid == 999
+
+
+def test_any_damage_to_a_backup_is_detected(cluster: Cluster, tmp_path: Path) -> None:
+    """A changed byte or a cut anywhere; by the command, and again by the node."""
+    _backup(cluster, tmp_path / "backup")
+    data, damaged = (tmp_path / "backup").read_bytes(), tmp_path / "damaged"
+    flips = (data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :] for at in range(0, len(data), 7))
+    cuts = (data[:at] for at in range(0, len(data), 128))
+    for variant in (*flips, *cuts, data + b"more", bytes(len(data))):
+        damaged.write_bytes(variant)
+        with pytest.raises(UsageError, match="not a complete archive"):
+            volume_copies.check_backup(damaged)
+    damaged.write_bytes(data.replace(b"\0old\0", b"\0odd\0"))
+    _assert_refused(cluster, damaged, "checksum does not match")
+
+
+def test_a_cut_backup_of_an_earlier_release_is_detected(tmp_path: Path) -> None:
+    """Also between two entries, which `tarfile` takes for the end."""
+    path = _tar(tmp_path / "backup", ("a", tarfile.REGTYPE, ""), ("b", tarfile.REGTYPE, ""))
+    data = path.read_bytes()
+    for variant in (data[:512], data[:1024], data[:512] + b"?" + data[513:], bytes(1024) + data):
+        path.write_bytes(variant)
+        with pytest.raises(UsageError, match="not a complete archive"):
+            volume_copies.check_backup(path)
+
+
+def test_an_archive_stays_inside_the_volume(cluster: Cluster, tmp_path: Path) -> None:
+    """No name and no link leads elsewhere."""
+    (cluster.second / "file").write_text("other")
+    outside = describe(cluster.second)
+    link = ("link", tarfile.SYMTYPE, str(cluster.second))
+    for entries, cause in (
+        ([("../file", tarfile.REGTYPE, "")], "outside of the volume"),
+        ([link, ("link/new", tarfile.REGTYPE, "")], "cannot write /link/new"),
+        ([link, ("link", tarfile.DIRTYPE, "")], "cannot write /link"),
+        ([link, ("hard", tarfile.LNKTYPE, "link/file")], "cannot write /hard"),
+    ):
+        _assert_refused(cluster, _tar(tmp_path / "backup", *entries), cause)
+    assert describe(cluster.second) == outside
+
+
+def test_a_full_disk_leaves_the_old_data(cluster: Cluster, tmp_path: Path) -> None:
+    """And the space is free again."""
+    backup = _tar(tmp_path / "backup", ("large", tarfile.REGTYPE, ""), size_bytes=3_000_000)
+    with mounted(cluster.first.parent, "-t", "tmpfs", "-o", "size=1m"):
+        cluster.first.mkdir()
+        (cluster.first / "old").write_text("old")
+        _assert_refused(cluster, backup, "cannot write /large: No space left")
+
+
+def test_an_interruption_leaves_the_old_data(cluster: Cluster, tmp_path: Path) -> None:
+    """Even after the last byte. What a crash has left goes, and a move leaves no empty volume."""
+
+    async def interrupted(archive):
+        async for piece in archive:
+            yield piece
+        raise Unavailable("the connection was lost")
+
+    cluster.alter = interrupted
+    Path(staging_path(str(cluster.first)), "left").mkdir(parents=True)
+    _assert_refused(cluster, _tar(tmp_path / "backup", ("a", tarfile.REGTYPE, "")), "was lost")
+    with pytest.raises(Unavailable):
+        _move(cluster)
+    assert not cluster.engines["n2"].volumes
+
+
+@pytest.mark.parametrize("checks_before", [1, 2])
+def test_a_container_that_starts_meanwhile_keeps_its_data(cluster, tmp_path, checks_before) -> None:
+    """Before the swap the restore is refused; right after it the old files are not removed."""
+    answers = iter([()] * checks_before)
+
+    async def users(_name):
+        return next(answers, ("shop/db.1",))
+
+    cluster.transfers["n1"]._users = users
+    with pytest.raises(FailedPrecondition, match=r"shop/db\.1"):
+        _restore(cluster, _tar(tmp_path / "backup", ("a", tarfile.REGTYPE, "")))
+    (old,) = cluster.first.parent.glob("*/old")
+    assert (old.parent == cluster.first) == (checks_before == 1)
+
+
+def test_a_swap_in_steps_is_undone_after_a_crash(cluster: Cluster) -> None:
+    """On a file system that cannot exchange two directories."""
+    staging._swap_in_steps(str(cluster.first), str(cluster.second))
+    assert (os.listdir(cluster.first), os.listdir(cluster.second)) == ([], ["old"])
+    cluster.second.rename(aside_path(str(cluster.second)))
+    assert os.listdir(find_directory("data", str(cluster.second))) == ["old"]
+
+
+def test_a_move_is_refused_if_the_target_cannot_store_something(cluster: Cluster) -> None:
+    """The error names the file and the cause."""
+    os.setxattr(cluster.first / "old", "user.note", b"kept")
+    with mounted(cluster.second.parent, "-t", "ramfs"):
+        cluster.second.mkdir()
+        with pytest.raises(DrayError, match="extended attributes of /old: Operation not supported"):
+            _move(cluster)
+    assert not cluster.engines["n2"].volumes
+
+
+def test_a_move_compares_the_file_systems(cluster: Cluster) -> None:
+    """A difference that no archive has seen refuses it, and the copy is removed."""
+    cluster.before_manifest = lambda: [os.utime(path) for path in cluster.second.iterdir()]
+    with pytest.raises(FailedPrecondition, match="/old differs in modification time"):
+        _move(cluster)
+    assert not cluster.engines["n2"].volumes
+
+
+def test_a_second_move_leaves_the_copy_of_the_first(cluster: Cluster) -> None:
+    """The first one is about to remove the original."""
+    _move(cluster)
+    with pytest.raises(FailedPrecondition, match="has a volume data already"):
+        _move(cluster)
+    assert list(cluster.engines["n2"].volumes) == ["data"]
+    assert os.listdir(cluster.second) == ["old"]
+
+
+def test_an_immutable_file_is_restored_but_not_moved(cluster: Cluster, tmp_path: Path) -> None:
+    """The engine could remove only a part of the original."""
+    try:
+        with Tree(str(cluster.first)) as tree, tree.open("old") as (_, _, descriptor):
+            write_flags(descriptor, ["schg"])
+        _backup(cluster, tmp_path / "backup")
+        _restore(cluster, tmp_path / "backup")
+        assert os.listdir(cluster.first.parent) == ["_data"]
+        with pytest.raises(FailedPrecondition, match="/old is immutable"):
+            _move(cluster)
+        assert not cluster.engines["n2"].volumes
+    finally:
+        for path in tmp_path.glob("n?/*/old"):
+            with path.open() as file:
+                write_flags(file.fileno(), [])
+
+
+def test_a_failed_backup_leaves_no_file_and_replaces_none(cluster: Cluster, tmp_path: Path) -> None:
+    """A volume that is in use may change, which is a warning."""
+    backups = tmp_path / "backups"
+    backups.mkdir()
+    cluster.before_manifest = lambda: (cluster.first / "old").write_bytes(os.urandom(8))
+    with pytest.raises(FailedPrecondition, match="/old differs in size, content"):
+        _backup(cluster, backups / "backup")
+    assert not os.listdir(backups)
+    assert "changed during the backup: /old" in _backup(cluster, backups / "live", is_in_use=True)
+    cluster.before_manifest = lambda: (backups / "backup").write_text("another")
+    with pytest.raises(FailedPrecondition, match="is not replaced"):
+        _backup(cluster, backups / "backup")
+    assert sorted(os.listdir(backups)) == ["backup", "live"]
+    assert (backups / "backup").read_text() == "another"
+
+
+def test_an_earlier_release_is_backed_up_but_not_replaced(cluster: Cluster, tmp_path: Path) -> None:
+    """It answers every request with the engine's archive."""
+    data = _tar(tmp_path / "engine", ("a", tarfile.REGTYPE, "")).read_bytes()
+
+    async def copy_from_task(_options):
+        yield data
+
+    cluster.copy_from_task = copy_from_task
+    assert "only through Docker" in _backup(cluster, tmp_path / "backup")
+    assert volume_copies.check_backup(tmp_path / "backup").has_checksum
+    with pytest.raises(FailedPrecondition, match="earlier release"):
+        _move(cluster)
