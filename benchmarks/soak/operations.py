@@ -287,12 +287,18 @@ class Operator:
                 self._cluster.sleep(action.rng.uniform(5, 15))  # the removed manager runs again
                 flags.append("--force")
             self._cluster.copy_logs(self._recorder.path.parent, [host])  # `leave` deletes them
-            if self._retry(action, "leave", *flags, on=host).exit_code:
-                return
-            peer = action.rng.choice([manager for manager in managers if manager is not host])
-            for token in TOKEN.findall(self._retry(action, "token", "--manager").output)[:1]:
-                flags = ["--manager", "--advertise", host.address]
-                self._retry(action, "join", peer.address, *flags, on=host, token=token)
+            if not self._retry(action, "leave", *flags, on=host).exit_code:
+                self._join_as_manager(action, host)
+
+    def _join_as_manager(self, action: Action, host: Host) -> None:
+        """Try the other managers in turn, since a fault may have taken one away."""
+        peers = [manager for manager in self._cluster.managers if manager is not host]
+        for token in TOKEN.findall(self._retry(action, "token", "--manager").output)[:1]:
+            for peer in itertools.islice(itertools.cycle(peers), ATTEMPTS_MAX):
+                arguments = ("join", peer.address, "--manager", "--advertise", host.address)
+                if not self._run(action, *arguments, on=host, token=token).exit_code:
+                    return
+                self._cluster.sleep(RETRY_INTERVAL_S)
 
     # --- faults ---
 
