@@ -13,6 +13,7 @@ from dray.model import (
     Mount,
     MountKind,
     NodeCondition,
+    Placement,
     ServiceExtensions,
     ServiceSpec,
     VolumeLoss,
@@ -228,6 +229,17 @@ def test_each_replica_avoids_only_its_own_old_copy() -> None:
     lost = lose(world)
     for key, pin in world.snapshot().volume_pins.items():
         assert pin.generation == (2 if before[key].node_id == node_id(lost) else 1)
+
+
+def test_a_replica_does_not_start_on_the_stale_directory_of_another() -> None:
+    """Replicas that are kept apart use the same path on their nodes."""
+    apart = Placement(replicas_per_node_max=1)
+    world = running(replace(service("db", "/srv/db", replicas=2), placement=apart))
+    first, second = sorted(nodes_of(world))
+    lose(world)
+    world.conditions |= {first: READY, second: DOWN}
+    settle(world)
+    assert first not in nodes_of(world)
 
 
 def test_recover_gives_up_a_copy_once() -> None:

@@ -41,6 +41,7 @@ from dray.scheduler.planning.placement.constraints.eligibility import suits
 from dray.scheduler.planning.reconcile.actions import Note, VerdictChange, VerdictPut
 from dray.scheduler.planning.reconcile.data.copies import (
     RECOVER_COMMAND,
+    copy_on,
     is_gone,
     is_node_lost,
     may_start_empty,
@@ -321,10 +322,18 @@ def _objector(
 def empty_nodes(situation: Situation, pins: Collection[VolumePin]) -> frozenset[NodeId]:
     """Return the nodes where all of these volumes would start empty."""
     snapshot, nodes = situation.snapshot, situation.observed.nodes
+    # Replicas that are kept apart have a pin each for one path: any stale copy there counts.
+    paths = {(pin.project, pin.volume.partition("//")[0]) for pin in pins if pin.volume[0] == "/"}
+    siblings = [
+        pin
+        for pin in (snapshot.volume_pins.values() if paths else ())
+        if pin.stale_copies and (pin.project, pin.volume.partition("//")[0]) in paths
+    ]
     return frozenset(
         node_id
         for node_id in snapshot.nodes
         if all(may_start_empty(snapshot, nodes, pin, node_id) for pin in pins)
+        and not any(copy_on(snapshot, pin, node_id) for pin in siblings)
     )
 
 
