@@ -22,7 +22,10 @@ from dray.model import (
     VolumeLoss,
 )
 from dray.scheduler.planning.reconcile.rollback_target import with_served_origin
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import rollout_key
 from dray.scheduler.store.core.records import RolloutVerdict
+from dray.scheduler.store.interface import Put
 from dray.views import ChangeKind, RolloutState
 from tests.builders import a_key, a_service, a_slot, a_task
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
@@ -180,6 +183,20 @@ async def test_a_whole_apply_is_undone_but_its_secrets_stay() -> None:
         assert snapshot.services[a_key("web")].spec.mode.replicas == 4
         with pytest.raises(FailedPrecondition, match="no earlier release"):
             await client.revert_project("shop")
+
+
+async def test_undoing_an_apply_that_was_rolled_back_keeps_the_tasks_that_serve() -> None:
+    """They already run what comes back."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release("1"))
+        await client.apply_project(release("bad"))
+        one, two = ServiceRevision(1), ServiceRevision(2)
+        rollout = RolloutVerdict(a_key("web"), RolloutState.ROLLED_BACK, one, two)
+        await made.write(Put(rollout_key(a_key("web")), encode(rollout)))
+        await client.revert_project("shop")
+        newest, _, first = (await client.list_revisions("shop", "web")).revisions
+        assert newest.spec.keeps_tasks_of(first.spec)
 
 
 async def test_an_apply_that_cannot_be_undone_whole_changes_nothing() -> None:

@@ -136,6 +136,8 @@ def apply_project(
     else:
         replaced = [name for name, (kind, _) in effects.items() if kind is ChangeKind.REPLACED]
         forced = _restarted(asked.values(), replaced)
+    # An apply retries what has failed. A revert does not: tasks that were rolled back serve.
+    if wanted.reverted_from is None:
         forced |= {name for name in asked if has_failed(snapshot, ServiceKey(project, name))}
         if call.has_failed is not None:
             forced |= {name for name in before if call.has_failed(ServiceKey(project, name))}
