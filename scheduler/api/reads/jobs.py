@@ -100,9 +100,10 @@ class _Runs:
         dray, clock = record.spec.dray, self._state.snapshot.cron_verdicts.get(key)
         runs = [*map(self._from_service, self._under_way.get(key, ()))]
         runs += map(self._from_verdict, self._over.get(key, ()))
+        runs.sort(key=lambda run: run.number, reverse=True)  # a wrong clock may have dated some
         if record.spec.mode.kind in JOB_KINDS and not dray.schedule and not _is_off(record):
-            runs.append(self._from_service(record))
-        runs.sort(key=lambda run: (run.created_unix_s, run.number), reverse=True)
+            own = self._from_service(record)  # it has no number
+            runs.insert(sum(run.created_unix_s >= own.created_unix_s for run in runs), own)
         return Job(
             key.project,
             key.service,

@@ -8,10 +8,12 @@ import pytest
 
 from dray.model import StoreRevision
 from dray.names import SchedulerId
-from dray.scheduler.planning.reconcile import Observed
+from dray.scheduler.api.core.state import State
+from dray.scheduler.api.reads.jobs import job_of
+from dray.scheduler.planning.reconcile import Observed, TaskIndex
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.core.snapshot import Leader, Snapshot
-from tests.builders import CLUSTER_ID, an_id
+from tests.builders import CLUSTER_ID, a_key, an_id
 from tests.contract.reconcile.test_jobs import a_job, end_all, ended, go_on, runs
 from tests.contract.reconcile.world import World
 
@@ -50,6 +52,9 @@ def test_a_job_runs_at_its_next_tick_after_the_correction(error_s: float) -> Non
     world.now_unix_s = 1_081.0
     go_on(world)
     assert runs(world) == ["dump-run-2"]
+    end_all(world)
+    job = job_of(State(world.snapshot(), TaskIndex(), None, world.now_unix_s), a_key("dump"))
+    assert [run.number for run in job.runs] == [2, 1], "the last run is listed first"
 
 
 def test_a_tick_that_ran_a_little_early_is_not_repeated() -> None:
