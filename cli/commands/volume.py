@@ -130,18 +130,24 @@ async def _found(
 
     Raises:
         UsageError: One is not there, or on several nodes of which none is named.
+        Unavailable: One is on none of the nodes that respond, and others do not.
     """
     from dray.cli.storage.asking import ask_nodes
     from dray.cli.storage.core import volumes_named
     from dray.cli.storage.recovery import chosen_copies
+    from dray.errors import Unavailable
 
     known = await ask_nodes(client, nodes, with_sizes=with_sizes)
     found = []
     for name in names:
         places = volumes_named(name, known.nodes)
+        if not places and known.missing:
+            raise Unavailable(
+                f"volume {name} may be on a node that did not respond: {'; '.join(known.missing)}",
+                hint="see `dray node ls`",
+            )
         if not places:
-            missing = f" ({'; '.join(known.missing)})" if known.missing else ""
-            raise UsageError(f"no node has a volume {name}{missing}", hint="see `dray volume ls`")
+            raise UsageError(f"no node has a volume {name}", hint="see `dray volume ls`")
         places = chosen_copies(name, places, is_named=bool(nodes), is_removal=is_removal)
         if len(places) > 1 and not nodes:
             where = ", ".join(node for node, _ in places)
