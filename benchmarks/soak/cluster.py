@@ -171,8 +171,6 @@ class Cluster:
                 self._join(host, manager_token, "--manager")
             for future in steps:
                 future.result()
-        # A context learns of the other managers when it is renewed, by itself only after a day.
-        self.require("context", "renew")
 
     def _join(self, host: Host, token: str, *flags: str) -> None:
         arguments = ("join", self.hosts[0].address, "--advertise", host.address, *flags)
