@@ -28,7 +28,7 @@ class VolumeRemovals:
     def __init__(
         self, runtime: Runtime, tasks: TaskTable, log: Logger, removed: Callable[[], None]
     ) -> None:
-        """Start with an empty queue; `removed` is called after volumes were removed."""
+        """Start with an empty queue; `removed` is called after each handled request."""
         self._runtime = runtime
         self._tasks = tasks
         self._log = log
@@ -69,15 +69,13 @@ class VolumeRemovals:
             self._log.info("volumes not removed", project=project, reason="tasks are still here")
             return
         volumes = await self._runtime.volumes((LABEL_VOLUME_CLUSTER, cluster_id))
-        gone = 0
         for name in removable_volumes(names, volumes, project, cluster_id):
             refused = await self._runtime.remove_volume(name)
             if refused is None:
-                gone += 1
                 self._log.info("volume removed", project=project, volume=name)
             else:
                 self._log.warning(
                     "volume not removed", project=project, volume=name, reason=refused.message
                 )
-        if gone:
-            self._removed()
+        # Also if none was left: the leader asks because the last report still lists one.
+        self._removed()
