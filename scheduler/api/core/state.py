@@ -79,7 +79,7 @@ _CONDITION_TEXTS: Final[Mapping[NodeCondition, str]] = {
     NodeCondition.STALLED: "its kernel accepts connections, but no program answers",
     NodeCondition.AGENT_DOWN: "its daemon has stopped, or the machine is restarting",
     NodeCondition.DOWN: "neither the leader nor any other node reaches it",
-    NodeCondition.UNKNOWN: "it has not connected to the leader yet",
+    NodeCondition.UNKNOWN: "it is not connected to the leader, which cannot tell yet if it is down",
 }
 _MAY_END: Final = frozenset({RestartCondition.NONE, RestartCondition.ON_FAILURE})
 _COUNTED: Final = frozenset({ServiceModeKind.REPLICATED, ServiceModeKind.REPLICATED_JOB})
