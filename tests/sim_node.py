@@ -45,7 +45,7 @@ class SimNode:
         ended: Tasks that were told to end, or were taken out of the assignment.
         version: Epoch and revision of the assignment that it holds.
         pushes: Assignments that were accepted.
-        relays: How often it was asked to open one, which it does not.
+        log_relays: How often it was asked to open a relay for logs; it opens none of any kind.
         is_mute: While set, it does not connect.
     """
 
@@ -55,7 +55,7 @@ class SimNode:
         self.ended: list[TaskId] = []
         self.version: tuple[Epoch, StoreRevision] = (NO_EPOCH, StoreRevision(0))
         self.pushes = 0
-        self.relays = 0
+        self.log_relays = 0
         self.cluster_id = b""
         self._schedulers = list(schedulers)
         self._next = 0
@@ -90,7 +90,7 @@ class SimNode:
                     case "ping":
                         await self._send(call, pong=node_pb2.Pong(sequence=message.ping.sequence))
                     case "open_relay":
-                        self.relays += 1
+                        self.log_relays += message.open_relay.HasField("logs")
                     case _:
                         pass
         finally:

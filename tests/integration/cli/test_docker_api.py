@@ -256,7 +256,7 @@ async def test_who_has_read_enough_ends_the_stream_in_the_cluster(
         reader = await asyncio.create_subprocess_exec(
             *("docker", "service", "logs", "-f", "shop_web"), env=made.environment
         )
-        await until(lambda: any(node.relays for node in made.nodes))
+        await until(lambda: any(node.log_relays for node in made.nodes))
         assert not await asyncio.to_thread(calls, schedulers, "StreamLogs")
         reader.send_signal(signal.SIGINT)
         await reader.wait()
