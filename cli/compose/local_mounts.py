@@ -116,9 +116,12 @@ class LocalFiles:
         """Return whether a mount means a path of this machine."""
         if mount.kind is not MountKind.BIND:
             return False
+        is_relative = mount.source in self._sources
+        is_system_path = is_everywhere(posixpath.normpath(mount.source))
         if self.folder != "/" and self.holds(mount.source):
-            return True
-        return mount.source in self._sources and not is_everywhere(posixpath.normpath(mount.source))
+            # `/run/docker.sock` means each node's own socket, also for a project in `/run`.
+            return is_relative or not is_system_path or self.read(mount.source).files is not None
+        return is_relative and not is_system_path
 
     def display(self, path: str) -> str:
         """Return a path for messages: relative if it is in the project directory."""

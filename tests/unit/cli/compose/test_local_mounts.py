@@ -9,12 +9,19 @@ from pathlib import Path
 import pytest
 
 from dray.cli.compose.local_files import read_source
-from dray.cli.compose.local_mounts import FOLDER_FILES_MAX, LocalFiles, with_copies
+from dray.cli.compose.local_mounts import (
+    FOLDER_FILES_MAX,
+    LocalFile,
+    LocalFiles,
+    Source,
+    SourceKind,
+    with_copies,
+)
 from dray.cli.compose.mount_check import cluster_facts
 from dray.cli.compose.mount_plan import ClusterFacts, MountPlan, plan_mounts
 from dray.compose import Loaded, LoadRequest, load
 from dray.files import DiskFiles
-from dray.model import ContainerSpec, MountKind, ProjectSpec
+from dray.model import ContainerSpec, Mount, MountKind, ProjectSpec
 from tests.builders import an_info
 from tests.unit.cli.views.builders import a_node_view
 
@@ -317,3 +324,13 @@ def test_which_node_this_machine_is() -> None:
     for nodes, is_direct in (([node], False), ([node, a_node_view(1)], True)):
         facts = cluster_facts(nodes, None, info.boot_id, here, is_direct=is_direct)
         assert (facts.own_node[0], facts.is_local) == (info.name, False)
+
+
+def test_a_system_socket_in_the_project_directory_is_the_nodes_own():
+    """A project in /run can mount Docker's socket; its own files there are still copied."""
+    sources = {
+        "/run/docker.sock": Source(SourceKind.OTHER),
+        "/run/app.conf": Source(SourceKind.FILE, {"": LocalFile(b"x", 0o644)}),
+    }
+    files = LocalFiles("/run", sources.__getitem__)
+    assert [files.is_local(Mount(MountKind.BIND, path, "/x")) for path in sources] == [False, True]
