@@ -63,5 +63,6 @@ def _managers(made: Machines, lab: Lab) -> int:
 
 def _are_ready(made: Machines, lab: Lab) -> bool:
     shown = made.dray(lab.host(1), "node", "ls", "--format", "json", check=False)
-    nodes = json.loads(shown) if shown.startswith("[") else []
+    # Without a leader, a warning follows the JSON.
+    nodes = json.JSONDecoder().raw_decode(shown)[0] if shown.startswith("[") else []
     return [each["condition"] for each in nodes] == ["ready"] * 2

@@ -67,7 +67,8 @@ def test_an_older_cluster_gets_certificates(lab_factory: LabFactory, tmp_path: P
 
         def are_ready(**access: str) -> bool:
             shown = made.dray(first, "node", "ls", "--format", "json", check=False, **access)
-            found = json.loads(shown) if shown.startswith("[") else []
+            # Without a leader, a warning follows the JSON.
+            found = json.JSONDecoder().raw_decode(shown)[0] if shown.startswith("[") else []
             return [each["condition"] for each in found] == ["ready"] * 3
 
         wait_for(lambda: are_ready(**plain), "all machines are ready", deadline_s=60.0)
