@@ -32,7 +32,7 @@ from dray.compose.treatment.lookup import (
 )
 from dray.compose.types import Build, Position, Problem
 from dray.errors import DrayError
-from dray.model import ProjectSpec, ServiceSpec, UpdateOrder
+from dray.model import MountKind, ProjectSpec, ServiceSpec, UpdateOrder
 from dray.names import check_project_name, dns_label
 
 __all__ = ["FINDINGS_MAX", "to_project"]
@@ -114,6 +114,7 @@ def to_project(
                 *_once([*_problems(sheet, meaningless), *sheet.ignored]),
                 *_left_out(sheet, dropped),
                 *_stopped_first(sheet, project),
+                *_once(_data_at_risk(sheet, project)),
             )
         ),
         problems=_sorted(sheet.problems),
@@ -144,6 +145,23 @@ def _stopped_first(sheet: Sheet, project: ProjectSpec) -> Iterator[Problem]:
             if why and order is UpdateOrder.START_FIRST:
                 path = ("services", service.name, "deploy", key, "order")
                 yield sheet.finding(path, f"the old task stops first: {why}")
+
+
+def _data_at_risk(sheet: Sheet, project: ProjectSpec) -> Iterator[Problem]:
+    """Yield the settings with which an update can lose or corrupt the data in a volume."""
+    for service in project.services:
+        mounts = service.task.container.mounts
+        written = [
+            mount for mount in mounts if mount.kind is MountKind.VOLUME and not mount.read_only
+        ]
+        if any(not mount.source for mount in written):
+            message = "an anonymous volume is deleted when its task is replaced; name it to keep it"
+            yield sheet.finding(("services", service.name, "volumes"), message)
+        overlaps = service.update.order is UpdateOrder.START_FIRST and not only_one(service)
+        if overlaps and any(mount.source for mount in written):
+            message = "old and new task write to one volume at once; a database needs stop-first"
+            path = ("services", service.name, "deploy", "update_config", "order")
+            yield sheet.finding(path, message)
 
 
 def _is_told(sheet: Sheet, found: Finding) -> bool:

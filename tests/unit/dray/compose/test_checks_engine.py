@@ -154,3 +154,20 @@ def test_what_two_tasks_cannot_have_at_once(service: dict[str, Any], text: str) 
     places = [each.path for each in found.ignored if only_one(spec) in each.message]
     assert places == (["services.web.deploy.update_config.order"] if text else [])
     assert spec.task.network_mode in (NetworkMode.CLUSTER, NetworkMode.HOST)
+
+
+@pytest.mark.parametrize(
+    ("mount", "order", "paths"),
+    [
+        ({}, "stop-first", ["services.web.volumes"]),
+        ({"source": "data"}, "start-first", ["services.web.deploy.update_config.order"]),
+        ({"source": "data", "read_only": True}, "start-first", []),
+        ({"source": "data"}, "stop-first", []),
+    ],
+)
+def test_settings_that_put_a_volume_at_risk_are_noted(mount, order, paths):
+    """An anonymous volume goes with its task; with start-first, two tasks write a named one."""
+    volumes = [{"type": "volume", "target": "/data", **mount}]
+    config = a_config({"volumes": volumes, "deploy": {"update_config": {"order": order}}})
+    found = project_of({**config, "volumes": {"data": {"name": "shop_data"}}})
+    assert [note.path for note in found.ignored] == paths
