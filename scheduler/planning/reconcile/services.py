@@ -56,6 +56,7 @@ from dray.scheduler.planning.reconcile.limits.addresses import foreign_addresses
 from dray.scheduler.planning.reconcile.limits.dependencies import unmet_dependency, unmet_for_update
 from dray.scheduler.planning.reconcile.limits.disruption_budget import held_back
 from dray.scheduler.planning.reconcile.limits.room_at_most import FEW, room_at_most
+from dray.scheduler.planning.reconcile.limits.scale_down import find_stand_ins
 from dray.scheduler.planning.reconcile.limits.singletons import waits_of_singleton
 from dray.scheduler.planning.reconcile.rollback_target import with_served_origin
 from dray.scheduler.planning.reconcile.slots import Slot, WellSlots, end_all, first_task, plan_slot
@@ -178,6 +179,12 @@ def _end_unwanted(
     if stay:
         message = f"{len(stay)} of its tasks stop when revision {runs.revision} runs well elsewhere"
         plan.notes.append(Note(subject_of(ServiceKey(record.project, record.spec.name)), message))
+    if unwanted and record.spec.mode.kind is ServiceModeKind.REPLICATED:
+        stay = find_stand_ins(situation, wanted, held)
+        if stay:
+            message = f"{len(stay)} of its surplus tasks stop when the remaining replicas serve"
+            key = ServiceKey(record.project, record.spec.name)
+            plan.notes.append(Note(subject_of(key), message))
     is_global = record.spec.mode.kind in GLOBAL_KINDS
     for items in unwanted:
         if is_global:
@@ -248,9 +255,12 @@ def _plan_running(
     if step.wake_at_unix_s is not None:
         situation.wake_at(step.wake_at_unix_s)
     is_back = step.verdict is not None and step.verdict.state is RolloutState.ROLLING_BACK
+    # In the step that decides on a rollback, the failed revision is still the target: a stop-first
+    # order would then end the healthy task that a start-first update has kept.
+    is_restoring = is_back and step.target != record.revision
     base = replace(
         base,
-        order=record.spec.rollback.order if is_back else base.order,
+        order=record.spec.rollback.order if is_restoring else base.order,
         replaces_for=ActionReason.ROLLED_BACK if is_back else ActionReason.NEW_REVISION,
     )
     if plan.is_rolling and base.order is UpdateOrder.START_FIRST and (why := only_one(record.spec)):
@@ -754,7 +764,10 @@ def _plan_job(
         slot_key, items = replace(base.key, slot=number), held.get(number, [])
         verdict = situation.snapshot.job_verdicts.get(slot_key)
         if verdict and situation.same_work(key, verdict.service_revision, record.revision):
-            plan.ends += end_all(situation, items, ActionReason.JOB_DONE)
+            if _is_superseded(situation, verdict, items):
+                plan.verdicts.append(VerdictDrop(verdict, "another revision has started since"))
+            else:
+                plan.ends += end_all(situation, items, ActionReason.JOB_DONE)
             continue
         ended = _job_end(situation, record, slot_key, items)
         if ended is not None:
@@ -781,6 +794,13 @@ def _plan_job(
     for slot_key, verdict in situation.snapshot.job_verdicts.items():
         if slot_key.service_key == key and slot_key.slot not in kept:
             plan.verdicts.append(VerdictDrop(verdict, "slot no longer wanted"))
+
+
+def _is_superseded(situation: Situation, verdict: JobVerdict, items: list[AssignedTask]) -> bool:
+    """Return whether other work was begun after a result, as when a migration is reverted."""
+    key, done = verdict.slot.service_key, verdict.service_revision
+    revisions = (item.task.service_revision for item in items)
+    return any(later > done and not situation.same_work(key, done, later) for later in revisions)
 
 
 def _is_under_way(situation: Situation, items: list[AssignedTask]) -> bool:

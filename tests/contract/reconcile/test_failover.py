@@ -9,6 +9,7 @@ import pytest
 from dray.model import (
     AttemptReport,
     AttemptState,
+    FailureAction,
     Health,
     Mount,
     MountKind,
@@ -17,6 +18,7 @@ from dray.model import (
     ServiceMode,
     ServiceModeKind,
     UpdateOrder,
+    UpdatePolicy,
 )
 from dray.scheduler.planning.reconcile import ActionReason, MoveTask, StopTask, reconcile
 from dray.scheduler.planning.reconcile.global_slots import NODE_AWAITED_S
@@ -176,3 +178,47 @@ def test_an_update_does_not_wait_for_a_node_without_an_engine():
     assert world.plan().actions == ()
     (create,) = plan_without_engine(world, number).actions
     assert create.service_revision == 2
+
+
+def change_service(world, spec):
+    """Store a service as the next revision."""
+    last = world.services[a_key()]
+    world.revisions[a_key(), last.revision] = last
+    world.services[a_key()] = a_record(spec, revision=last.revision + 1)
+
+
+def test_a_stop_first_rollback_keeps_the_task_that_start_first_has_kept():
+    """Stop-first is the default order of rollbacks."""
+    update = UpdatePolicy(order=UpdateOrder.START_FIRST, failure_action=FailureAction.ROLLBACK)
+    world, _, old = settled(a_service(update=update))
+    change_service(world, a_service(image="web:2", update=update))
+    report(world, start_successor(world, old), health=Health.UNHEALTHY)
+    for _ in range(3):
+        world.carry_out(world.plan())
+    assert [task for task in world.all_tasks() if not task.stop] == [old]
+
+
+def test_a_scale_down_keeps_a_healthy_replica_until_the_remaining_one_serves():
+    """Of three replicas the first one is unhealthy, and one is asked for."""
+    world, _, _ = settled(a_service(replicas=3))
+    first, second, third = sorted(world.all_tasks(), key=lambda task: task.slot)
+    report(world, first, health=Health.UNHEALTHY)
+    change_service(world, a_service(replicas=1))
+    plan = world.plan()
+    assert stops(plan) == [(third.task_id, ActionReason.SCALED_DOWN)]
+    world.carry_out(plan)
+    report(world, first, health=Health.HEALTHY)
+    assert stops(world.plan()) == [(second.task_id, ActionReason.SCALED_DOWN)]
+
+
+def test_a_job_that_is_reverted_while_it_runs_runs_again():
+    """The result of the first revision says nothing once the second one has changed the data."""
+    mode = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
+    world, _, task = settled(a_service(mode=mode))
+    report(world, task, AttemptState.COMPLETED)
+    for _ in range(2):
+        world.carry_out(world.plan())
+    for image in ("web:2", "web:1"):
+        change_service(world, a_service(mode=mode, image=image))
+        world.settle()
+    assert [task.service_revision for task in world.all_tasks()] == [3]
