@@ -43,7 +43,8 @@ def asked(change: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
 def test_a_service_comes_back_as_it_was_told() -> None:
     """Reading and writing are each other's inverse, in all that Docker has words for."""
     found = new_service("web", SPEC, NAMES, KNOWN)
-    assert not found.warnings
+    (warning,) = found.warnings  # it starts first, and has a volume
+    assert "a database needs stop-first" in warning
     told = service_spec(found.service, NAMES)
     assert told == SPEC
     assert replace(found.project, services=()) == ProjectSpec("shop")
