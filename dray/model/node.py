@@ -41,7 +41,7 @@ class Availability(enum.Enum):
 
 
 class NodeCondition(enum.Enum):
-    """What the leader holds a node to be; docs/architecture.md has the table."""
+    """What the leader holds a node to be; docs/concepts/architecture.md has the table."""
 
     READY = 1
     ISOLATED = 2

@@ -105,7 +105,8 @@ class Environment:
             raise FailedPrecondition(
                 "this cluster issues no certificates, so it has no tokens and users",
                 hint=(
-                    "it was created with `dray init --etcd`; docs/security.md says what protects it"
+                    "it was created with `dray init --etcd`; "
+                    "docs/concepts/security.md says what protects it"
                 ),
             )
         return self.certificates

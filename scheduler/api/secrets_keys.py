@@ -48,7 +48,7 @@ class SecretsKeyCalls:
         if not self._environment.writes_keys:
             raise FailedPrecondition(
                 "this scheduler may not write its file with the secrets key",
-                hint="docs/own-etcd.md says how to replace it by hand",
+                hint="docs/guides/external-etcd.md says how to replace it by hand",
             )
         key = self._environment.random_bytes(KEY_BYTES)
 

@@ -13,7 +13,7 @@ def test_the_tables_are_current() -> None:
 
 def test_every_table_has_a_place() -> None:
     """Each generated table stands in one page."""
-    pages = "".join(path.read_text("utf-8") for path in manual.DOCS.glob("*.md"))
+    pages = "".join(path.read_text("utf-8") for path in manual.DOCS.rglob("*.md"))
     assert all(pages.count(f"<!-- table: {name} -->\n") == 1 for name in manual.TABLES)
 
 

@@ -30,7 +30,7 @@ SETTINGS: Final[Mapping[str, type[DaemonSettings]]] = {
     "scheduler": SchedulerSettings,
 }
 README: Final = (tree.TOP / "README.md").read_text()
-BY_HAND: Final = (tree.TOP / "docs/own-etcd.md").read_text()  # who copies the units
+BY_HAND: Final = (tree.TOP / "docs/guides/external-etcd.md").read_text()  # who copies the units
 
 
 DAEMONS: Final = {daemon.name: daemon for daemon in daemons_of(Layout())}

@@ -95,9 +95,9 @@ class Moves(Story):
         self._type(self._machines.all[0], f"dray init --insecure --etcd {self._present(URLS)}")
 
     def _set_up_daemons(self) -> None:
-        page = (TOP / "docs/own-etcd.md").read_text()
+        page = (TOP / "docs/guides/external-etcd.md").read_text()
         (script,) = re.findall(r"^   ```sh\n(   mkdir.*?)^   ```", page, re.MULTILINE | re.DOTALL)
-        self._out.say("a scheduler and a node on each, as docs/own-etcd.md says")
+        self._out.say("a scheduler and a node on each, as docs/guides/external-etcd.md says")
         self._on_all(textwrap.dedent(script))
         self._wait("all nodes are ready", self._is_ready)
         self._outside(PROJECT, may_end_with=STILL_GOES_ON)

@@ -42,7 +42,7 @@ def current(page: str) -> str:
 
 def stale() -> dict[Path, str]:
     """Return the pages that are not current, as they should be."""
-    pages = {path: path.read_text("utf-8") for path in sorted(DOCS.glob("*.md"))}
+    pages = {path: path.read_text("utf-8") for path in sorted(DOCS.rglob("*.md"))}
     found = {path: now for path, page in pages.items() if (now := current(page)) != page}
     is_there = MAN.exists() and MAN.read_text("utf-8") == man.page()
     return found if is_there else {**found, MAN: man.page()}

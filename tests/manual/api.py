@@ -1,4 +1,4 @@
-"""The calls of docs/api.md, from the client's signatures and docstrings."""
+"""The calls of docs/reference/client-library.md, from the client's signatures and docstrings."""
 
 from __future__ import annotations
 

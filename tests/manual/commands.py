@@ -1,4 +1,4 @@
-"""The commands of docs/commands.md, from the argument parsers."""
+"""The commands of docs/reference/commands.md, from the argument parsers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tables of docs/compose.md: what dray does with each key of a Compose file."""
+"""Tables of docs/reference/compose.md: what dray does with each key of a Compose file."""
 
 from __future__ import annotations
 

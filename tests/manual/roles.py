@@ -1,4 +1,4 @@
-"""The table of docs/security.md: who may make which call."""
+"""The table of docs/concepts/security.md: who may make which call."""
 
 from __future__ import annotations
 

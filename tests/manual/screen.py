@@ -1,4 +1,4 @@
-"""The keys of `dray ui`, for docs/screen.md."""
+"""The keys of `dray ui`, for docs/reference/tui.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tables of docs/settings.md: every setting of the daemons and of the command line."""
+"""Tables of docs/reference/settings.md: every setting of the daemons and of the command line."""
 
 from __future__ import annotations
 

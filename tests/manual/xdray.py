@@ -1,4 +1,4 @@
-"""Tables of docs/x-dray.md: the keys that dray adds to Compose."""
+"""Tables of docs/reference/x-dray.md: the keys that dray adds to Compose."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Draws the pictures of docs/screen.md: `python -m tests.screen`."""
+"""Draws the pictures of docs/reference/tui.md: `python -m tests.screen`."""
 
 from __future__ import annotations
 

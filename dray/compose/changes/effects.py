@@ -3,7 +3,7 @@
 One row a field, by its path in the model below a section of the project. The row of the longest
 known beginning counts, so that `services.task` speaks for everything that makes a task: of two
 revisions whose `task` (but for its restart rule) or `ports` differ no task is kept. `diff` acts on
-these rows, docs/compose.md lists those that replace no task, and a test tries each of them.
+these rows, docs/reference/compose.md lists those that replace no task, and a test tries each.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Says who may make which call: one table, which a test holds complete.
 
 Only in clusters that issue their own certificates. Elsewhere whoever gets through to the API may do
-everything, as docs/security.md says.
+everything, as docs/concepts/security.md says.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Judges a node's condition: the table in docs/architecture.md as one pure function.
+"""Judges a node's condition: the table in docs/concepts/architecture.md as one pure function.
 
 `node_condition(stream, evidence, now_s)` tests the rows from the top; the first that matches wins.
 It uses three things: the node's own stream to the leader, what the nodes with a live stream (the

@@ -1,4 +1,4 @@
-"""The restore of docs/own-etcd.md works with the tools of each etcd."""
+"""The restore of docs/guides/external-etcd.md works with the tools of each etcd."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from tests.lab.etcd import EtcdCluster
 from tests.lab.process import program_path
 
-PAGE = Path(__file__).parents[3] / "docs/own-etcd.md"
+PAGE = Path(__file__).parents[3] / "docs/guides/external-etcd.md"
 # etcd 3.6 has taken the restore out of etcdctl, and says this.
 WITHOUT_RESTORE = "#!/bin/sh\necho 'Error: unknown flag: --data-dir' >&2\nexit 1\n"
 

@@ -1,4 +1,4 @@
-"""docs/requirements.md says what the code asks for, and what the tests run on."""
+"""docs/reference/requirements.md says what the code asks for, and what the tests run on."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dray.machine.core.packages import PACKAGES
 from dray.node.runtime.docker.core.create_request import API_OLDEST
 from tests.lab import LabUnavailable, debian, releases
 
-PAGE: Final = releases.CHECKOUT / "docs/requirements.md"
+PAGE: Final = releases.CHECKOUT / "docs/reference/requirements.md"
 ENGINES: Final = {(1, 41): "20.10"}  # by the API version that each brought
 # How the programs of the table's columns are asked for their versions.
 ASKED: Final = (

@@ -30,7 +30,7 @@ class NodeObservation:
     """A node's condition, and what it reported about itself.
 
     Attributes:
-        condition: By the table in docs/architecture.md.
+        condition: By the table in docs/concepts/architecture.md.
         since_unix_s: When it entered the condition.
         info: From its last Hello; None: it has not connected in this term.
         usage: Its last reported usage, or None.

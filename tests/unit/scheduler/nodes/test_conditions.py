@@ -1,4 +1,4 @@
-"""The table of node conditions (docs/architecture.md), row by row."""
+"""The table of node conditions (docs/concepts/architecture.md), row by row."""
 
 from __future__ import annotations
 

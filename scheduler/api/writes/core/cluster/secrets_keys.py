@@ -36,7 +36,8 @@ def rotate(snapshot: Snapshot, sealer: Sealer, key: bytes, call: Call) -> Draft:
     """
     if not sealer.number:
         raise FailedPrecondition(
-            "this cluster has no secrets key", hint="docs/own-etcd.md says how to add one"
+            "this cluster has no secrets key",
+            hint="docs/guides/external-etcd.md says how to add one",
         )
     record = snapshot.sealing or first_record(sealer)
     _check_in_use(snapshot)
