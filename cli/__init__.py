@@ -1,1 +1,1 @@
-"""The `dray` command: what people and scripts drive a cluster with."""
+"""Implements the `dray` command-line interface."""

@@ -13,7 +13,7 @@ __all__ = ["main"]
 def main() -> int:
     """Run the command of this process and return its exit status."""
     status = app.main()
-    gc.freeze()  # the process ends: looking once more for cycles costs as much as importing gRPC
+    gc.freeze()  # about to exit: a last garbage collection costs as much as importing gRPC
     return status
 
 

@@ -31,13 +31,13 @@ PIECE_BYTES: Final = 65_536
 PIECES_MAX: Final = 16  # packed ahead of the network
 HEAD_BYTES_MAX: Final = 1_048_576  # of one entry's headers, with long names and attributes
 LINKS_MAX: Final = 40  # symbolic links in a row, as Linux limits them
-_PERMISSIONS: Final = 0o777  # no set-user-id bit of a container counts here
+_PERMISSIONS: Final = 0o777  # drops the setuid, setgid and sticky bits
 
 _Queue: TypeAlias = "Queue[bytes | BaseException | None]"
 
 
 async def copy_out(client: Client, options: CopyOptions, place: Path) -> tuple[int, Path]:
-    """Copy a path of a container or volume to a place here, by the rules of `docker cp`.
+    """Copy from a container or volume to a local path, by the rules of `docker cp`.
 
     Returns:
         The bytes of its files, and where they are.
@@ -57,7 +57,7 @@ async def copy_out(client: Client, options: CopyOptions, place: Path) -> tuple[i
 
 
 async def copy_in(client: Client, source: str, options: CopyOptions) -> int:
-    """Copy a file or folder into a container or volume, by the rules of `docker cp`.
+    """Copy a local path into a container or volume, by the rules of `docker cp`.
 
     Args:
         client: The cluster.
@@ -67,30 +67,32 @@ async def copy_in(client: Client, source: str, options: CopyOptions) -> int:
     Returns:
         The bytes of its files.
     """
-    here, is_directory = await asyncio.to_thread(_source, source, options.follow_links)
-    name = "." if _is_content(source) else here.name
-    folder, entry = await _destination(client, options, name, is_directory=is_directory)
-    archive = Packed(here, entry, follow_links=options.follow_links)
-    there = dataclasses.replace(options, path=folder, follow_links=False)
-    await client.copy_to_task(there, archive.pieces())
+    local_path, is_directory = await asyncio.to_thread(
+        _resolve_source, source, options.follow_links
+    )
+    name = "." if _means_directory_contents(source) else local_path.name
+    directory, entry = await _resolve_destination(client, options, name, is_directory=is_directory)
+    archive = Packed(local_path, entry, follow_links=options.follow_links)
+    destination = dataclasses.replace(options, path=directory, follow_links=False)
+    await client.copy_to_task(destination, archive.pieces())
     return archive.content_bytes
 
 
-def _is_content(source: str) -> bool:
+def _means_directory_contents(source: str) -> bool:
     return source.rstrip("/").rpartition("/")[2] in (".", "..")
 
 
-def _source(source: str, follow_links: bool) -> tuple[Path, bool]:
+def _resolve_source(source: str, follow_links: bool) -> tuple[Path, bool]:
     """Return the path to pack, and whether it is packed as a directory."""
     path = Path(source).absolute()
     if not path.exists():
         raise UsageError(f"there is no {path}")
-    if _is_content(source):
+    if _means_directory_contents(source):
         path = path.resolve()  # `LINK/.` is the directory that the link points to
     return path, path.is_dir() and (follow_links or not path.is_symlink())
 
 
-async def _destination(
+async def _resolve_destination(
     client: Client, options: CopyOptions, name: str, *, is_directory: bool
 ) -> tuple[str, str]:
     """Return the directory to unpack into and the name of the entry.
@@ -167,36 +169,36 @@ async def _stat(
     raise FailedPrecondition(f"cannot tell whether {path} is a directory; nothing was copied")
 
 
-class _Pieces(io.RawIOBase):
-    """A file whose content is read elsewhere, in order, through a bounded queue."""
+class _QueueWriter(io.RawIOBase):
+    """A writable file that passes its content to a reader through a bounded queue."""
 
     def __init__(
         self, queue: Queue[bytes | BaseException | None], is_over: threading.Event
     ) -> None:
         super().__init__()
         self._queue = queue
-        self._is_over = is_over
+        self._is_cancelled = is_over
 
     def writable(self) -> bool:
         return True
 
     def write(self, data: object) -> int:
         piece = bytes(data)  # type: ignore[call-overload]
-        if self._is_over.is_set():
+        if self._is_cancelled.is_set():
             raise BrokenPipeError
         self._queue.put(piece)
         return len(piece)
 
 
 class Packed:
-    """A tar archive of a file or folder, packed as it is read.
+    """A tar archive of a file or directory, created as it is read.
 
     Attributes:
-        content_bytes: What the files hold that were packed so far, without what tar adds.
+        content_bytes: The size of the files packed so far, without tar's overhead.
     """
 
     def __init__(self, source: Path, entry: str, *, follow_links: bool) -> None:
-        """Pack nothing yet.
+        """Prepare the archive; packing starts when it is read.
 
         Args:
             source: What to pack.
@@ -204,7 +206,7 @@ class Packed:
             follow_links: Pack what symbolic links point at.
         """
         self.content_bytes = 0
-        self._source = source
+        self._resolve_source = source
         self._entry = entry
         self._follow_links = follow_links
 
@@ -232,10 +234,10 @@ class Packed:
     def _pack(self, queue: _Queue, is_over: threading.Event) -> None:
         try:
             with (
-                io.BufferedWriter(_Pieces(queue, is_over), PIECE_BYTES) as file,
+                io.BufferedWriter(_QueueWriter(queue, is_over), PIECE_BYTES) as file,
                 tarfile.open(fileobj=file, mode="w|", dereference=self._follow_links) as archive,
             ):
-                archive.add(self._source, self._entry, filter=self._count)
+                archive.add(self._resolve_source, self._entry, filter=self._count)
             queue.put(None)
         except (OSError, tarfile.TarError) as error:
             queue.put(error)
@@ -246,7 +248,7 @@ class Packed:
 
 
 def unpack(file: IO[bytes], place: Path, *, keep_owner: bool, name: str = "") -> int:
-    """Unpack an archive of one file or folder, by the rules of `docker cp`; return the bytes.
+    """Unpack the archive of one path by the rules of `docker cp`; return the bytes written.
 
     Nothing outside of `place` is written: an archive from a container is not trusted.
 
@@ -265,20 +267,20 @@ def unpack(file: IO[bytes], place: Path, *, keep_owner: bool, name: str = "") ->
         if not members:
             raise UsageError("nothing was copied: the archive is empty")
         top = members[0].name.split("/")[0]
-        folder, name = (place, name or top) if place.is_dir() else (place.parent, place.name)
-        if not folder.is_dir():
-            raise UsageError(f"there is no folder {folder} here")
+        directory, name = (place, name or top) if place.is_dir() else (place.parent, place.name)
+        if not directory.is_dir():
+            raise UsageError(f"there is no folder {directory} here")
         for member in members:
-            member.name = _renamed(member.name, top, name)
+            member.name = _rename_root(member.name, top, name)
             if member.islnk():
-                member.linkname = _renamed(member.linkname, top, name)
+                member.linkname = _rename_root(member.linkname, top, name)
             if not keep_owner:
                 member.uid, member.gid = os.getuid(), os.getgid()
                 member.uname = member.gname = ""
                 member.mode &= _PERMISSIONS
-            _check_kind(member, folder / member.name)
+            _check_kind(member, directory / member.name)
         for member in members:
-            _extract(archive, member, folder)
+            _extract(archive, member, directory)
     return sum(member.size for member in members if member.isfile())
 
 
@@ -296,24 +298,25 @@ def _check_kind(member: tarfile.TarInfo, path: Path) -> None:
         )
 
 
-def _extract(archive: tarfile.TarFile, member: tarfile.TarInfo, folder: Path) -> None:
-    """Unpack one entry below a folder; devices and the like are left out.
+def _extract(archive: tarfile.TarFile, member: tarfile.TarInfo, directory: Path) -> None:
+    """Extract one entry below a directory, skipping devices and other special files.
 
-    Not the library's filters: Python 3.11.2, which Debian 12 has, lacks them.
+    This does not rely on tarfile's extraction filters, which Debian 12's Python 3.11.2 lacks.
 
     Raises:
-        FailedPrecondition: The entry would be written elsewhere, also by way of a link.
+        FailedPrecondition: The entry would be written outside the directory, directly or through a
+            link.
     """
     if not (member.isfile() or member.isdir() or member.issym() or member.islnk()):
         return
-    path = folder / member.name
-    if path == folder:  # of `FOLDER/.`: it is there
+    path = directory / member.name
+    if path == directory:  # the root of `DIRECTORY/.` already exists
         return
-    for place in (path, folder / member.linkname) if member.islnk() else (path,):
-        if ".." in place.parts or not place.parent.resolve().is_relative_to(folder):
+    for place in (path, directory / member.linkname) if member.islnk() else (path,):
+        if ".." in place.parts or not place.parent.resolve().is_relative_to(directory):
             raise FailedPrecondition(
                 f"the archive from the container contains {member.name}, which is outside of "
-                f"{folder}",
+                f"{directory}",
                 hint="copy the files that you need one by one",
             )
     options: dict[str, Any] = {"set_attrs": not member.islnk()}  # a hard link shares them
@@ -322,18 +325,18 @@ def _extract(archive: tarfile.TarFile, member: tarfile.TarInfo, folder: Path) ->
     if member.isdir():
         _check_kind(member, path)  # an earlier entry may have put a link there
     if member.isdir() or not os.path.lexists(path):
-        archive.extract(member, folder, **options)
+        archive.extract(member, directory, **options)
         return
     # The old file stays until the new one is complete, and a link is not written through.
     partial = path.with_name(f".dray-{secrets.token_hex(8)}.part")
     renamed = copy.copy(member)
-    renamed.name = str(partial.relative_to(folder))
+    renamed.name = str(partial.relative_to(directory))
     try:
-        archive.extract(renamed, folder, **options)
+        archive.extract(renamed, directory, **options)
         partial.replace(path)
     finally:
         partial.unlink(missing_ok=True)
 
 
-def _renamed(path: str, top: str, name: str) -> str:
+def _rename_root(path: str, top: str, name: str) -> str:
     return name + path.removeprefix(top) if path.split("/")[0] == top else path

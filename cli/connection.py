@@ -1,4 +1,4 @@
-"""Runs a verb's calls: one client, one event loop, warnings on standard error."""
+"""Connects a command to the cluster, runs its calls and prints the warnings in the responses."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ T = TypeVar("T")
 
 @contextlib.asynccontextmanager
 async def connected(context: Context, *, for_task: TaskId | None = None) -> AsyncIterator[Client]:
-    """Give a client of the cluster that the settings name, and close it.
+    """Yield a client of the configured cluster, and close it afterwards.
 
     Args:
         context: The settings.
-        for_task: The task of this machine's for which it shows the machine's certificate.
+        for_task: The local task on whose behalf the node's certificate is presented.
     """
     settings = context.settings
     if settings.problem is not None:
@@ -43,7 +43,7 @@ async def connected(context: Context, *, for_task: TaskId | None = None) -> Asyn
         contexts = Contexts(config_folder(dict(settings.environment)))
         saved = await asyncio.to_thread(contexts.fall_back, saved, now_unix_s)
     if saved is not None and saved.ends_unix_s <= now_unix_s:
-        raise _ended(saved)
+        raise _expired_login_error(saved)
     files = settings.tls_files
     tls = None if files is None else await asyncio.to_thread(files.read)
     async with Client(
@@ -54,7 +54,7 @@ async def connected(context: Context, *, for_task: TaskId | None = None) -> Asyn
         except Unavailable as error:
             if saved is None or tls is None or error.retryable:
                 raise
-            await _explain(saved, client.channels.host, tls)
+            await _diagnose_connection(saved, client.channels.host, tls)
             other = f"to use another manager: `dray --context {saved.name} --host ADDRESS status`"
             error.hint = "; ".join(filter(None, (error.hint, other)))
             raise
@@ -67,26 +67,27 @@ async def connected(context: Context, *, for_task: TaskId | None = None) -> Asyn
 
 
 def again(context: Context, host: HostPort) -> Context:
-    """Return what a command that runs for long connects with once more.
+    """Return the context with which a long-running command reconnects.
 
-    Its certificate may have ended since it began, or its authority; others have renewed it.
+    The saved context is read again: its certificate or CA may have expired and been renewed by
+    another process.
 
     Args:
-        context: What it connected with before.
-        host: The scheduler that is tried first.
+        context: The context of the previous connection.
+        host: The scheduler to try first.
 
     Raises:
-        UsageError: The access was removed meanwhile.
+        UsageError: The saved context was removed meanwhile.
     """
     settings = context.settings
-    saved, place = settings.context, settings.hosts.index(host)
+    saved, index = settings.context, settings.hosts.index(host)
     if saved is not None:
         saved = Contexts(config_folder(dict(settings.environment))).read(saved.name)
-    hosts = settings.hosts[place:] + settings.hosts[:place]
+    hosts = settings.hosts[index:] + settings.hosts[:index]
     return replace(context, settings=replace(settings, hosts=hosts, context=saved))
 
 
-def _ended(saved: SavedContext) -> DrayError:
+def _expired_login_error(saved: SavedContext) -> DrayError:
     return FailedPrecondition(
         f"the login of {saved.user} at the cluster {saved.name} has expired",
         hint=f"log in again: `dray login {saved.hosts[0]} --name {saved.name}`, with a token "
@@ -94,8 +95,8 @@ def _ended(saved: SavedContext) -> DrayError:
     )
 
 
-async def _explain(saved: SavedContext, host: HostPort, tls: Tls) -> None:
-    """Say why nobody answers, if a look at the connection tells.
+async def _diagnose_connection(saved: SavedContext, host: HostPort, tls: Tls) -> None:
+    """Probe the scheduler and raise a more specific error, if the probe finds one.
 
     Raises:
         DrayError: What is wrong.
@@ -106,7 +107,7 @@ async def _explain(saved: SavedContext, host: HostPort, tls: Tls) -> None:
     try:
         met = await asyncio.to_thread(meet, host, tls)
     except Unavailable:
-        return  # that is what was said already
+        return  # the original error already says so
     match met:
         case Met.OTHERS:
             raise FailedPrecondition(
@@ -121,10 +122,10 @@ async def _explain(saved: SavedContext, host: HostPort, tls: Tls) -> None:
 
 
 def ask(context: Context, question: Callable[[Client], Awaitable[T]]) -> T:
-    """Run one question to its end; what the reply warns of is told.
+    """Run one call with a new client and event loop, and print the response's warnings.
 
     Raises:
-        DrayError: It was refused, or nobody answered.
+        DrayError: The call was refused, or no scheduler responded.
     """
     answers: list[T] = []  # not the task's result: `asyncio.run` takes the `repr` of that
 
@@ -139,7 +140,7 @@ def ask(context: Context, question: Callable[[Client], Awaitable[T]]) -> T:
 
 
 def tell_warnings(context: Context, header: ResponseHeader | None) -> None:
-    """Tell the person what a reply warns of, and whether what is observed is unknown."""
+    """Print the warnings in a response header."""
     if header is None:
         return
     for warning in header.warnings:

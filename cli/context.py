@@ -1,4 +1,4 @@
-"""What every verb is given: settings and output streams."""
+"""Defines the context that every command receives: its settings and output streams."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ __all__ = ["Context", "tell"]
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """What a verb works with.
+    """The settings and output streams of one command.
 
     Attributes:
-        settings: Where the cluster is, and how output looks.
-        out: Results: what a pipe reads.
-        err: Progress, warnings and errors: what a person reads.
+        settings: Connection and output settings.
+        out: Standard output, for results.
+        err: Standard error, for progress, warnings and errors.
     """
 
     settings: CliSettings
@@ -36,18 +36,18 @@ class Context:
         show(view, chosen, self.out, is_color=self.settings.is_color, environment=environment)
 
     def warn(self, text: str) -> None:
-        """Tell the person something, without touching the results."""
+        """Print a message to standard error."""
         tell(text, self.err)
 
 
 def tell(text: str, stream: TextIO) -> None:
-    """Write a message for a person: on a terminal no word is cut in two."""
+    """Print a message with the `dray:` prefix, word-wrapped on a terminal."""
     line = f"dray: {text}"
     if stream.isatty():
         import os
         import textwrap
 
-        columns = os.get_terminal_size(stream.fileno()).columns or 80  # 0: nobody has told it
+        columns = os.get_terminal_size(stream.fileno()).columns or 80  # 0: the size was never set
         columns = max(columns, 20)
         line = textwrap.fill(line, columns, break_long_words=False, break_on_hyphens=False)
     print(line, file=stream, flush=True)

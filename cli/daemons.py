@@ -1,7 +1,7 @@
-"""Starts the daemons and `dray init`, which live in other programs.
+"""Imports and starts the scheduler and node daemons on demand.
 
-The programs are independent (`scheduler` and `node` have dependencies of their own, which a client
-may lack), so a part of one is called by its name, and a missing one is explained.
+The `scheduler` and `node` packages have optional dependencies that a client installation may lack,
+so their modules are imported by name and a missing dependency gets a clear error.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ DAEMON_ACTIONS = ("run", "config")
 
 
 def add_daemon_actions(parser: argparse.ArgumentParser, program: str) -> None:
-    """Add the two words of a daemon's verb; what follows them is the daemon's own.
+    """Add the `run` and `config` actions; the remaining arguments go to the daemon.
 
     Args:
-        parser: The verb's parser.
+        parser: The command's parser.
         program: "scheduler" or "node".
     """
     parser.add_argument(

@@ -1,4 +1,4 @@
-"""Exit statuses of `dray`, and how errors are printed."""
+"""Defines the exit statuses of `dray` and maps errors to them."""
 
 from __future__ import annotations
 
@@ -10,22 +10,22 @@ __all__ = ["ExitCode", "UsageError", "exit_code_of"]
 
 
 class ExitCode(enum.IntEnum):
-    """What scripts branch on."""
+    """The exit statuses that scripts can rely on."""
 
     CONVERGED = 0
-    """What was asked for is so."""
+    """The requested state was reached."""
     REFUSED = 1
-    """It was not done: the request, the cluster or the environment said no."""
+    """The command failed: the request was invalid, or the cluster or environment refused it."""
     USAGE = 2
     """The command line or the CLI's settings are wrong; nothing was sent."""
     ROLLED_BACK = 3
-    """It was begun, failed, and the previous state is back."""
+    """The change failed and was rolled back."""
     TIMED_OUT = 4
-    """It was begun and goes on without us: the time to wait for it is over."""
+    """The wait timed out; the change continues in the cluster."""
     INTERRUPTED = 130
     """Ctrl-C, as shells count it: 128 + SIGINT."""
     OUTPUT_CLOSED = 141
-    """Whoever read our output went away (`dray ps | head`): 128 + SIGPIPE."""
+    """The reader closed standard output (`dray ps | head`): 128 + SIGPIPE."""
 
 
 class UsageError(InvalidRequest):

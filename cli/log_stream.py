@@ -1,4 +1,4 @@
-"""Follows logs for as long as somebody reads them, also when schedulers are lost meanwhile."""
+"""Streams logs, and resumes a followed stream after a scheduler failover."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ AGAIN_S = 1.0  # after a scheduler was lost
 async def log_replies(
     query: LogQuery, stream: Callable[[LogQuery], AsyncIterator[StreamLogsResponse]]
 ) -> AsyncIterator[StreamLogsResponse]:
-    """Yield the replies to a query; one that follows goes on where its stream broke.
+    """Yield the responses to a query; when following, resume where the stream broke.
 
     Args:
         query: What is wanted.
@@ -36,9 +36,9 @@ async def log_replies(
                 yield reply
             return
         except DrayError as error:
-            # A cluster that was there comes back, however long that takes.
-            is_away = has_answered and isinstance(error, Unavailable)
-            if not query.follow or not (error.retryable or is_away):
+            # Once the cluster has responded, retry indefinitely.
+            is_outage = has_answered and isinstance(error, Unavailable)
+            if not query.follow or not (error.retryable or is_outage):
                 raise
         if has_begun or query.tail == 0:  # else the last lines are still to come
             rest = positions.rest_of(query, began_s)

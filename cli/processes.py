@@ -1,4 +1,4 @@
-"""Child processes that write to logs and end with this process: their start and their end."""
+"""Starts and stops child processes that log to files and exit with this process."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from dray.errors import FailedPrecondition
 
 __all__ = ["DRAY", "end_process", "last_lines", "start_process", "take_lock", "trim_log"]
 
-# -P: a folder called `dray` where the user stands is not ours.
+# -P: do not import a `dray` directory from the user's working directory.
 DRAY: Final = (sys.executable, "-P", "-m", "dray.cli")
-"""What starts the `dray` that runs now, however it was installed."""
+"""The command that starts this same installation of `dray`."""
 
 LOG_BYTES_MAX: Final = 16 * 1024**2  # of each log, and of what became `.old`
 LOG_LINES_SHOWN: Final = 15
@@ -29,7 +29,7 @@ LOG_TAIL_BYTES: Final = 16_384
 async def start_process(
     name: str, command: Sequence[str], log: Path, files: Sequence[int] = ()
 ) -> asyncio.subprocess.Process:
-    """Start a process. It ends with this one, and Ctrl-C is for this one alone.
+    """Start a process that exits with this one and does not receive Ctrl-C.
 
     Args:
         name: What people call it.
@@ -43,7 +43,7 @@ async def start_process(
     try:
         with await asyncio.to_thread(_open_log, log) as output:
             return await asyncio.create_subprocess_exec(
-                *await asyncio.to_thread(_ending_with_us, command),
+                *await asyncio.to_thread(_with_parent_death_signal, command),
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=output,
                 stderr=asyncio.subprocess.STDOUT,
@@ -56,7 +56,7 @@ async def start_process(
 
 
 async def end_process(process: asyncio.subprocess.Process, limit_s: float) -> bool:
-    """End a process and wait for it; return whether it ended by itself within the limit."""
+    """Send SIGTERM, then SIGKILL after the timeout; return whether SIGTERM sufficed."""
     if process.returncode is None:
         with contextlib.suppress(ProcessLookupError):
             process.send_signal(signal.SIGTERM)
@@ -71,9 +71,9 @@ async def end_process(process: asyncio.subprocess.Process, limit_s: float) -> bo
 
 
 def trim_log(path: Path) -> None:
-    """Put the content of a log that has grown long aside, also while it is written to."""
+    """Rotate an oversized log by copying and truncating it, which is safe while it is open."""
     if path.exists() and path.stat().st_size > LOG_BYTES_MAX:
-        with contextlib.suppress(OSError):  # a full disk needs the room even more
+        with contextlib.suppress(OSError):  # on a full disk, truncating matters even more
             shutil.copyfile(path, path.with_suffix(".log.old"))
         os.truncate(path, 0)
 
@@ -89,7 +89,7 @@ def last_lines(path: Path) -> list[str]:
 
 
 def take_lock(path: Path) -> int | None:
-    """Return an open file that no other process has a lock on; None: another one has.
+    """Take an exclusive file lock and return its descriptor; None if it is already held.
 
     The lock lasts until the file is closed, or this process ends.
     """
@@ -107,7 +107,7 @@ def _open_log(path: Path) -> BinaryIO:
     return open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600))
 
 
-def _ending_with_us(command: Sequence[str]) -> Sequence[str]:
+def _with_parent_death_signal(command: Sequence[str]) -> Sequence[str]:
     """Return a command whose process the kernel ends when this one is killed."""
     setpriv = shutil.which("setpriv")
     return (setpriv, "--pdeathsig", "TERM", "--", *command) if setpriv else command

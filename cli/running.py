@@ -1,4 +1,4 @@
-"""Shows what a run of a job writes, until it is over."""
+"""Streams the output of one job run until the run finishes."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ if TYPE_CHECKING:
 
 __all__ = ["FollowedRun"]
 
-AGAIN_S: Final = 1.0  # after the stream of lines broke
+AGAIN_S: Final = 1.0  # after the log stream broke
 STALL_S: Final = 5.0  # without a line, after which the stream is not waited for any more
-_WAITS: Final = frozenset({SlotState.PENDING, SlotState.STARTING})
+_WAITING_STATES: Final = frozenset({SlotState.PENDING, SlotState.STARTING})
 
 
 class FollowedRun:
-    """One run, whose output is this program's."""
+    """A job run whose output is copied to this process's stdout and stderr."""
 
     def __init__(self, client: Client, context: Context, project: str, name: str) -> None:
-        """Set the run, by the name of its service."""
+        """Follow the run whose service has this name."""
         self._client = client
         self._context = context
         self._project = project
         self._name = name
-        self._read_to = LogPositions()
+        self._positions = LogPositions()
         self._printers = {
             stream: LinePrinter(has_prefix=False, has_time=False, is_color=False)
             for stream in LogStream
@@ -46,7 +46,7 @@ class FollowedRun:
         """Whether it has written nothing yet."""
 
     async def until_over(self) -> None:
-        """Show its lines until it is over, and say when some are missing.
+        """Print the run's output until it finishes, and warn if lines are missing.
 
         Raises:
             DrayError: It was refused.
@@ -58,7 +58,7 @@ class FollowedRun:
         finally:
             showing.cancel()
             await asyncio.wait({showing})
-        rest = self._read_to.rest_of(LogQuery(self._project, (self._name,)), 0.0)
+        rest = self._positions.rest_of(LogQuery(self._project, (self._name,)), 0.0)
         try:
             async for reply in self._client.stream_logs(rest):
                 self._show(reply.lines)
@@ -88,25 +88,25 @@ class FollowedRun:
     async def _watch(self, awaited: SlotState | None = None) -> bool:
         """Wait for a state, or for the end of the run; say meanwhile why it does not begin."""
         kinds = (WatchKind.SERVICE, WatchKind.TASK)
-        is_there = False
+        exists = False
         with StatusLine(self._context.err) as status:
             async for reply in self._client.watch(
                 kinds, self._project, is_patient=True, with_environment=False
             ):
-                is_there = is_there and not reply.is_reset
+                exists = exists and not reply.is_reset
                 for change in reply.changes:
                     service, task = change.service, change.task
                     if service is not None and service.record.spec.name == self._name:
-                        is_there = not change.is_deleted
+                        exists = not change.is_deleted
                         if change.is_deleted:
                             return False
                     if task is None or task.slot.service != self._name:
                         continue
                     if task.state is awaited:
                         return True
-                    if task.state in _WAITS and task.reason:
+                    if task.state in _WAITING_STATES and task.reason:
                         status.show(f"{self._name}: {task.reason}")
-                if reply.is_complete and not is_there:
+                if reply.is_complete and not exists:
                     return False
         return False
 
@@ -114,14 +114,14 @@ class FollowedRun:
         query = LogQuery(self._project, (self._name,), follow=True)
         while True:
             try:
-                async for reply in self._client.stream_logs(self._read_to.rest_of(query, 0.0)):
+                async for reply in self._client.stream_logs(self._positions.rest_of(query, 0.0)):
                     self._show(reply.lines)
             except DrayError:  # the lines come when it is back, or at the end
                 await self._client.clock.sleep(AGAIN_S)
 
     def _show(self, lines: Iterable[LogLine]) -> None:
         for line in lines:
-            self._read_to.note((line,))
+            self._positions.note((line,))
             self._shown_ns[line.task_id, line.attempt] = line.unix_ns
             self._has_lines.set()
             self.is_silent = False
@@ -131,10 +131,10 @@ class FollowedRun:
         self._context.err.flush()
 
     async def exit_code(self, service: str, number: int) -> int:
-        """Return how it ended.
+        """Return the run's exit code.
 
         Raises:
-            FailedPrecondition: Nobody knows any more.
+            FailedPrecondition: The cluster no longer has it.
         """
         jobs = (await self._client.list_jobs(self._project, [service])).jobs
         runs: list[Run] = [run for job in jobs for run in job.runs if run.number == number]

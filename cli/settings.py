@@ -1,12 +1,12 @@
-"""Settings of the command line, and where they come from.
+"""Loads the CLI's settings from its config file, the context, the environment and flags.
 
     defaults < ~/.config/dray/cli.toml < the context < DRAY_… variables < flags
 
-A context (`dray.cli.access.contexts`) says where a cluster is and who one is there, so it counts as
-a whole or not at all: whoever names another cluster, or shows another certificate, is without it.
+A context (`dray.cli.access.contexts`) holds both a cluster's address and the user's credentials, so
+it applies entirely or not at all: naming another cluster or certificate disables it.
 
-A frozen dataclass, read with the standard library: the daemons' way (pydantic) costs more time to
-import than a whole command may take.
+The settings are a frozen dataclass read with the standard library, because pydantic, which the
+daemons use, is too slow to import.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _VARIABLES: Final[Mapping[str, str]] = {
     "tls_ca": "DRAY_TLS_CA",
 }
 _TLS: Final = ("tls_cert", "tls_key", "tls_ca")
-_IN_FILE: Final = _VARIABLES.keys() - {"context"}  # which one is in use is a file of its own
+_IN_FILE: Final = _VARIABLES.keys() - {"context"}  # the current context is named in a separate file
 
 
 class OutputFormat(enum.Enum):
@@ -116,15 +116,19 @@ class CliSettings:
             UsageError: A value is wrong; the message says which and where it came from.
         """
         environ = os.environ if environment is None else environment
-        told = {name: (environ[key], key) for name, key in _VARIABLES.items() if environ.get(key)}
-        asked = {
+        from_environment = {
+            name: (environ[key], key) for name, key in _VARIABLES.items() if environ.get(key)
+        }
+        from_flags = {
             name: (flags[name], f"--{name}") for name in _VARIABLES if flags.get(name) is not None
         }
-        saved, problem = _context(asked, told, Contexts(config_folder(environ)))
+        saved, problem = _context(from_flags, from_environment, Contexts(config_folder(environ)))
         if saved is not None:
             own = _context_values(saved)
-            told = told | own if "context" in asked else own | told
-        values = _file_values(environ) | told | asked
+            from_environment = (
+                from_environment | own if "context" in from_flags else own | from_environment
+            )
+        values = _file_values(environ) | from_environment | from_flags
         is_color = not (environ.get("NO_COLOR") or flags.get("no_color"))
         settings = _checked(values, environ, is_color=is_color)
         return replace(settings, context=saved, problem=problem)

@@ -1,1 +1,1 @@
-"""How a person gets access to clusters from this machine, and keeps it."""
+"""Manages a user's credentials for clusters: login, saved contexts and certificate renewal."""

@@ -1,6 +1,7 @@
-"""Finds out who is at an address, and why TLS with them fails.
+"""Probes a scheduler's address to diagnose why a TLS connection to it fails.
 
-gRPC says "no connection" for all of it, and a scheduler that refuses a certificate just hangs up.
+gRPC reports every such failure as "no connection", and a scheduler that rejects a client
+certificate just closes the connection.
 """
 
 from __future__ import annotations
@@ -20,17 +21,17 @@ from dray.tls import Tls
 
 __all__ = ["Met", "meet"]
 
-_WAIT_S: Final = 5.0  # for the connection, and for each answer
-_CLOCK_CODES: Final = frozenset({9, 10})  # of OpenSSL: not valid yet, not valid any more
+_TIMEOUT_S: Final = 5.0  # for connecting, and for each response
+_VALIDITY_ERROR_CODES: Final = frozenset({9, 10})  # OpenSSL: certificate not yet valid, expired
 # What every HTTP/2 connection begins with: the preface and empty settings.
-_HELLO: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
+_HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
 
 
 class Met(enum.Enum):
-    """Who is there."""
+    """The kind of server that a probe found."""
 
     OURS = "ours"
-    """A scheduler of the cluster that is meant; it accepts the certificate."""
+    """A scheduler of the expected cluster that accepts the client certificate."""
     REFUSES = "refuses"
     """A scheduler of that cluster, which does not accept the certificate."""
     OTHERS = "others"
@@ -38,16 +39,16 @@ class Met(enum.Enum):
 
 
 def meet(address: HostPort, tls: Tls) -> Met:
-    """Open a connection, as a client of dray does, and say what comes of it. Blocks.
+    """Open a TLS connection as a dray client would, and classify the server. Blocks.
 
     Args:
-        address: Where a scheduler should be.
-        tls: What is shown, and whom it trusts; with a certificate and a server name.
+        address: The scheduler's address.
+        tls: The client certificate, trusted CAs and server name.
 
     Raises:
-        Unavailable: Nobody answers.
-        FailedPrecondition: It is no scheduler with certificates of a cluster's own, or this
-            machine's clock is wrong.
+        Unavailable: The address is unreachable.
+        FailedPrecondition: The server is not a scheduler with a cluster-issued certificate, or the
+            local clock is wrong.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(cadata=tls.ca.decode("ascii"))
@@ -56,27 +57,27 @@ def meet(address: HostPort, tls: Tls) -> Met:
         pair.write(tls.cert + tls.key)
         pair.flush()
         context.load_cert_chain(pair.name)
-    with _connected(address) as plain:
+    with _connect(address) as plain:
         try:
             connection = context.wrap_socket(plain, server_hostname=tls.server_name)
         except ssl.SSLCertVerificationError as error:
-            if error.verify_code in _CLOCK_CODES:
-                raise _wrong_clock(address) from error
-            if AUTHORITY_ORGANIZATION.encode() in _certificate(address):
+            if error.verify_code in _VALIDITY_ERROR_CODES:
+                raise _clock_error(address) from error
+            if AUTHORITY_ORGANIZATION.encode() in _fetch_certificate(address):
                 return Met.OTHERS
-            raise _no_scheduler(address) from error
+            raise _not_scheduler_error(address) from error
         except OSError as error:
             if getattr(error, "reason", "") == "WRONG_VERSION_NUMBER":
-                raise _no_tls(address) from error
-            raise _no_scheduler(address) from error
+                raise _no_tls_error(address) from error
+            raise _not_scheduler_error(address) from error
         with connection:
-            return _greeted(connection)
+            return _send_preface(connection)
 
 
-def _greeted(connection: ssl.SSLSocket) -> Met:
-    """Begin to talk: only then does a server say what it thinks of a client's certificate."""
+def _send_preface(connection: ssl.SSLSocket) -> Met:
+    """Send the HTTP/2 preface; a server rejects a client certificate only after data is sent."""
     try:
-        connection.sendall(_HELLO)
+        connection.sendall(_HTTP2_PREFACE)
         return Met.OURS if connection.recv(1) else Met.REFUSES
     except TimeoutError:
         return Met.OURS  # it is busy
@@ -84,9 +85,9 @@ def _greeted(connection: ssl.SSLSocket) -> Met:
         return Met.REFUSES
 
 
-def _connected(address: HostPort) -> socket.socket:
+def _connect(address: HostPort) -> socket.socket:
     try:
-        return socket.create_connection((address.host, address.port), _WAIT_S)
+        return socket.create_connection((address.host, address.port), _TIMEOUT_S)
     except OSError as error:
         if isinstance(error, ConnectionRefusedError):
             reason = "refuses connections: no scheduler runs there"
@@ -101,33 +102,33 @@ def _connected(address: HostPort) -> socket.socket:
         ) from error
 
 
-def _certificate(address: HostPort) -> bytes:
-    """Return the certificate (DER) of whoever is there, unchecked; empty: it shows none."""
+def _fetch_certificate(address: HostPort) -> bytes:
+    """Return the server's certificate (DER) without verifying it; empty if it presents none."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE  # nothing is sent; its name alone is looked at
+    context.verify_mode = ssl.CERT_NONE  # nothing is sent; only the name is inspected
     try:
-        with _connected(address) as plain, context.wrap_socket(plain) as connection:
+        with _connect(address) as plain, context.wrap_socket(plain) as connection:
             return connection.getpeercert(binary_form=True) or b""
     except OSError:
         return b""
 
 
-def _no_scheduler(address: HostPort) -> DrayError:
+def _not_scheduler_error(address: HostPort) -> DrayError:
     return FailedPrecondition(
         f"{address} is not a scheduler of a cluster that people log in to",
         hint="check the address and the port; schedulers listen on 7400 by default",
     )
 
 
-def _no_tls(address: HostPort) -> DrayError:
+def _no_tls_error(address: HostPort) -> DrayError:
     return FailedPrecondition(
         f"{address} answers without TLS, so nobody can log in or join there",
         hint=f"if the cluster has no certificates: DRAY_HOST={address} DRAY_INSECURE=1 dray status",
     )
 
 
-def _wrong_clock(address: HostPort) -> DrayError:
+def _clock_error(address: HostPort) -> DrayError:
     now = datetime.datetime.fromtimestamp(SystemClock().unix_s(), datetime.UTC)
     return FailedPrecondition(
         f"the certificate of {address} is not valid at {now:%Y-%m-%d %H:%M} UTC, the "

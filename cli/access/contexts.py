@@ -1,10 +1,10 @@
-"""Keeps a person's access to clusters: a context for each, one of which is in use.
+"""Stores a user's contexts (cluster addresses and credentials) and which one is current.
 
-    ~/.config/dray/context                  name of the one in use
+    ~/.config/dray/context                  name of the current context
     ~/.config/dray/contexts/NAME/           context.toml, cert.pem, key.pem, ca.pem
 
-Each start of the command reads the one in use, so nothing here imports `cryptography`: until when
-its certificate holds is in `context.toml`.
+Every command reads the current context at startup, so this module avoids importing `cryptography`:
+the certificate's expiry time is stored in `context.toml`.
 """
 
 from __future__ import annotations
@@ -27,28 +27,28 @@ __all__ = ["Contexts", "check_name", "config_folder"]
 _BYTES_MAX: Final = 65_536
 _NAME: Final = re.compile(r"[A-Za-z0-9:][A-Za-z0-9._:@-]{0,127}", re.ASCII)
 _FILE: Final = "context.toml"
-_PREVIOUS: Final = "previous.pem"  # the certificate before the last renewal
+_PREVIOUS_CERT_FILE: Final = "previous.pem"  # the certificate before the last renewal
 
 
 def config_folder(environment: Mapping[str, str]) -> Path:
-    """Return the folder of everything that a person sets for this command."""
+    """Return the user's dray configuration directory."""
     home = environment.get("XDG_CONFIG_HOME") or str(Path(environment.get("HOME", "/"), ".config"))
     return Path(home) / "dray"
 
 
 class Contexts:
-    """The contexts of one person on this machine."""
+    """The contexts that one user has saved on this host."""
 
     def __init__(self, folder: Path) -> None:
-        """Keep them in a folder: that of `config_folder`."""
-        self._folder = folder
-        self._in_use = folder / "context"
-        self._all = folder / "contexts"
+        """Store contexts in a directory, normally `config_folder`."""
+        self._directory = folder
+        self._current_file = folder / "context"
+        self._contexts_directory = folder / "contexts"
 
     def in_use(self) -> str:
         """Return the name of the context in use; empty: none is."""
         try:
-            with self._in_use.open("rb") as file:
+            with self._current_file.open("rb") as file:
                 return file.read(_BYTES_MAX).decode("utf-8", "replace").strip()
         except OSError:
             return ""
@@ -56,10 +56,10 @@ class Contexts:
     def names(self) -> list[str]:
         """Return the names of all contexts."""
         try:
-            found = os.listdir(self._all)
+            entries = os.listdir(self._contexts_directory)
         except OSError:
             return []
-        return sorted(name for name in found if _NAME.fullmatch(name))
+        return sorted(name for name in entries if _NAME.fullmatch(name))
 
     def read(self, name: str) -> SavedContext:
         """Return a context.
@@ -67,7 +67,7 @@ class Contexts:
         Raises:
             UsageError: There is none of this name, or its file is damaged.
         """
-        path = self._all / name / _FILE
+        path = self._contexts_directory / name / _FILE
         try:
             if not _NAME.fullmatch(name):
                 raise FileNotFoundError
@@ -80,26 +80,26 @@ class Contexts:
             ) from None
         except OSError as error:
             raise UsageError(f"cannot read {path}: {error.strerror}") from error
-        return _parsed(name, path, content)
+        return _parse_context(name, path, content)
 
     def check_writable(self) -> None:
-        """Make sure that a context could be written, and write nothing.
+        """Check that a context could be saved, without writing anything.
 
         Raises:
             FailedPrecondition: The message names the folder.
         """
-        place = self._all
-        while not place.exists() and place != place.parent:
-            place = place.parent
-        if not place.is_dir() or not os.access(place, os.W_OK | os.X_OK):
+        ancestor = self._contexts_directory
+        while not ancestor.exists() and ancestor != ancestor.parent:
+            ancestor = ancestor.parent
+        if not ancestor.is_dir() or not os.access(ancestor, os.W_OK | os.X_OK):
             raise FailedPrecondition(
-                f"cannot write into {place}", hint="set XDG_CONFIG_HOME to another folder"
+                f"cannot write into {ancestor}", hint="set XDG_CONFIG_HOME to another folder"
             )
 
     def save(
         self, saved: SavedContext, *, certificate: bytes, private_key: bytes, authorities: bytes
     ) -> SavedContext:
-        """Write a context, in place of any of the same name, and return it with its folder.
+        """Save a context, replacing any of the same name, and return it with its directory set.
 
         Raises:
             UsageError: Its name cannot be one.
@@ -108,30 +108,30 @@ class Contexts:
         import shutil
         import tempfile
 
-        self._all.mkdir(mode=0o700, parents=True, exist_ok=True)
-        target = self._all / saved.name
-        # Names with a dot at their beginning are no contexts: what a crash leaves is never read.
-        with tempfile.TemporaryDirectory(dir=self._all, prefix=".") as place:
-            made = Path(place, "new")
-            made.mkdir(mode=0o700)
-            write_file(made / "cert.pem", certificate)
-            write_file(made / "key.pem", private_key)
-            write_file(made / "ca.pem", authorities)
-            write_file(made / _FILE, _text(saved))
+        self._contexts_directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        target = self._contexts_directory / saved.name
+        # Names that start with a dot are not contexts, so leftovers of a crash are never read.
+        with tempfile.TemporaryDirectory(dir=self._contexts_directory, prefix=".") as staging:
+            new_directory = Path(staging, "new")
+            new_directory.mkdir(mode=0o700)
+            write_file(new_directory / "cert.pem", certificate)
+            write_file(new_directory / "key.pem", private_key)
+            write_file(new_directory / "ca.pem", authorities)
+            write_file(new_directory / _FILE, _serialize_context(saved))
             with contextlib.suppress(FileNotFoundError):
-                target.rename(Path(place, "old"))
-            made.rename(target)
-            shutil.rmtree(Path(place, "old"), ignore_errors=True)
+                target.rename(Path(staging, "old"))
+            new_directory.rename(target)
+            shutil.rmtree(Path(staging, "old"), ignore_errors=True)
         return self.read(saved.name)
 
     def renewed(self, saved: SavedContext, *, certificate: bytes, authorities: bytes) -> None:
         """Write a new certificate for the same key, so that any mix of old and new files works."""
         with contextlib.suppress(OSError):  # a lost certificate needs no backup
             if (old := saved.cert.read_bytes()) != certificate:
-                write_file(saved.folder / _PREVIOUS, old)
+                write_file(saved.folder / _PREVIOUS_CERT_FILE, old)
         write_file(saved.ca, authorities)
         write_file(saved.cert, certificate)
-        write_file(saved.folder / _FILE, _text(saved))
+        write_file(saved.folder / _FILE, _serialize_context(saved))
 
     def add_hosts(self, name: str, addresses: Sequence[str]) -> None:
         """Add running schedulers to a context, so that it works when its first one is lost.
@@ -146,7 +146,7 @@ class Contexts:
             running = parse_host_ports(",".join(addresses))
             hosts = tuple(dict.fromkeys((saved.hosts[0], *running, *saved.hosts)))[:ADDRESSES_MAX]
             if set(hosts) != set(saved.hosts):
-                write_file(saved.folder / _FILE, _text(replace(saved, hosts=hosts)))
+                write_file(saved.folder / _FILE, _serialize_context(replace(saved, hosts=hosts)))
 
     def fall_back(self, saved: SavedContext, now_unix_s: float) -> SavedContext:
         """Swap in the previous certificate if only that one is valid now; return the context."""
@@ -155,7 +155,10 @@ class Contexts:
         from dray.access.reading import is_fallback, valid_until_unix_s
 
         with contextlib.suppress(OSError, DrayError):  # the connection reports what is wrong
-            previous, authorities = (saved.folder / _PREVIOUS).read_bytes(), saved.ca.read_bytes()
+            previous, authorities = (
+                (saved.folder / _PREVIOUS_CERT_FILE).read_bytes(),
+                saved.ca.read_bytes(),
+            )
             if is_fallback(previous, saved.cert.read_bytes(), authorities, now_unix_s):
                 restored = replace(saved, ends_unix_s=valid_until_unix_s(previous))
                 self.renewed(restored, certificate=previous, authorities=authorities)
@@ -163,9 +166,9 @@ class Contexts:
         return saved
 
     def use(self, name: str) -> None:
-        """Let the commands that name no cluster go to this context's."""
-        self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        write_file(self._in_use, f"{name}\n".encode())
+        """Make a context the default for commands that name no cluster."""
+        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_file(self._current_file, f"{name}\n".encode())
 
     def remove(self, name: str) -> None:
         """Delete a context with its key; if it was in use, none is from now on.
@@ -178,12 +181,12 @@ class Contexts:
         import shutil
 
         if self.in_use() == name:
-            self._in_use.unlink()
-        shutil.rmtree(self._all / name)
+            self._current_file.unlink()
+        shutil.rmtree(self._contexts_directory / name)
 
 
 def check_name(name: str) -> None:
-    """Refuse what cannot be the name of a context.
+    """Validate a context name.
 
     Raises:
         UsageError: The message says what would do.
@@ -195,12 +198,12 @@ def check_name(name: str) -> None:
         )
 
 
-def _parsed(name: str, path: Path, content: bytes) -> SavedContext:
+def _parse_context(name: str, path: Path, content: bytes) -> SavedContext:
     from dray.toml_text import parse_toml
 
     try:
         values: dict[str, Any] = parse_toml(content)
-        ends = values["ends"]
+        expiry = values["ends"]
         return SavedContext(
             name,
             parse_host_ports(",".join(values["host"])),
@@ -208,7 +211,7 @@ def _parsed(name: str, path: Path, content: bytes) -> SavedContext:
             str(values.get("user", "")),
             str(values.get("role", "")),
             tuple(map(str, values.get("projects", ()))),
-            ends.timestamp(),
+            expiry.timestamp(),
             path.parent,
         )
     except (ValueError, KeyError, TypeError, AttributeError, DrayError) as error:
@@ -218,12 +221,12 @@ def _parsed(name: str, path: Path, content: bytes) -> SavedContext:
         ) from error
 
 
-def _text(saved: SavedContext) -> bytes:
-    """Return the content of `context.toml`. TOML reads what JSON writes of texts and lists."""
+def _serialize_context(saved: SavedContext) -> bytes:
+    """Return the content of `context.toml`. JSON strings and lists are also valid TOML."""
     import datetime
     import json
 
-    ends = datetime.datetime.fromtimestamp(saved.ends_unix_s, datetime.UTC)
+    expiry = datetime.datetime.fromtimestamp(saved.ends_unix_s, datetime.UTC)
     values = {
         "host": [str(host) for host in saved.hosts],
         "cluster": saved.cluster_id,
@@ -234,4 +237,4 @@ def _text(saved: SavedContext) -> bytes:
     lines = [
         f"{name} = {json.dumps(value, ensure_ascii=False)}\n" for name, value in values.items()
     ]
-    return "".join([*lines, f"ends = {ends:%Y-%m-%dT%H:%M:%SZ}\n"]).encode()
+    return "".join([*lines, f"ends = {expiry:%Y-%m-%dT%H:%M:%SZ}\n"]).encode()

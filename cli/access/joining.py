@@ -1,7 +1,7 @@
-"""Shows a token to a cluster and gets a certificate for it.
+"""Exchanges a join token for a client certificate, for `dray join` and `dray login`.
 
-Used by `dray join` and `dray login`. What goes wrong at a first contact is said in the words of
-whoever typed the command, because TLS only says that the connection was closed.
+Failures of the first connection are diagnosed and explained to the user, because TLS only reports
+that the connection was closed.
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ __all__ = ["Admitted", "enter", "read_token", "until_met"]
 
 TOKEN_VARIABLE: Final = "DRAY_TOKEN"  # noqa: S105  (a name)
 _LINE_MAX: Final = 1_000
-CLOCKS_APART_S: Final = 300.0  # beyond, certificates and logs mislead; they themselves bear a day
-_AGAIN_S: Final = 1.0
+CLOCKS_APART_S: Final = 300.0  # more skew makes logs misleading; certificates tolerate a day
+_RETRY_INTERVAL_S: Final = 1.0
 _LIMITS: Final = ClientLimits(call_s=20.0, attempt_s=10.0, unreachable_s=3.0)
 
 
 @dataclass(frozen=True, slots=True)
 class Admitted:
-    """What a machine or person has after joining.
+    """The credentials that a node or user has after joining.
 
     Attributes:
-        reply: The cluster's answer.
-        private_key: The key that was made here, PEM. It has not left this machine.
-        ahead_s: How far this machine's clock is ahead of the cluster's.
+        reply: The cluster's response.
+        private_key: The locally generated key, PEM. It never leaves this host.
+        ahead_s: How far the local clock is ahead of the cluster's.
     """
 
     reply: JoinResponse
@@ -52,29 +52,31 @@ class Admitted:
 
     @property
     def tls(self) -> Tls:
-        """What is shown to schedulers from now on."""
+        """The TLS credentials for later connections to schedulers."""
         from dray.access.identity import SERVER_NAME
 
         return Tls(self.reply.certificate, self.private_key, self.reply.authorities, SERVER_NAME)
 
     @property
     def clock_problem(self) -> str:
-        """That this machine's clock is far off; empty: it is not."""
+        """A message about excessive clock skew; empty if there is none."""
         if abs(self.ahead_s) <= CLOCKS_APART_S:
             return ""
         side = "ahead of" if self.ahead_s > 0 else "behind"
-        return f"this machine's clock is {_duration(abs(self.ahead_s))} {side} the cluster's"
+        return f"this machine's clock is {_format_duration(abs(self.ahead_s))} {side} the cluster's"
 
 
 def read_token(given: str | None, environment: Mapping[str, str]) -> str:
-    """Return the token that a person means; command lines are public, so there are other ways.
+    """Return the token from the flag, standard input, the environment or a prompt.
+
+    The alternatives to the flag exist because other users can see command lines.
 
     Args:
-        given: What `--token` says: the token, or "-" for the first line of standard input.
-        environment: Where it is otherwise looked for. A terminal is asked last, without an echo.
+        given: The value of `--token`: the token, or "-" for the first line of standard input.
+        environment: Used without the flag. The last resort is a terminal prompt without echo.
 
     Raises:
-        UsageError: There is none.
+        UsageError: No token was given.
     """
     text = environment.get(TOKEN_VARIABLE, "") if given is None else given
     is_terminal = sys.stdin.isatty()
@@ -88,22 +90,23 @@ def read_token(given: str | None, environment: Mapping[str, str]) -> str:
 async def enter(
     address: HostPort, text: str, *, node_id: str = "", node_name: str = "", cluster_id: str = ""
 ) -> Admitted:
-    """Join with a token.
+    """Join a cluster with a token.
 
     Args:
-        address: Of any scheduler.
+        address: The address of any scheduler.
         text: The token.
-        node_id: Id of this machine as a node; empty: a person joins.
-        node_name: Its name.
-        cluster_id: The cluster to which this machine belongs, so that no other one lets it in;
-            empty: none.
+        node_id: This host's node id; empty when a user logs in.
+        node_name: The node's name.
+        cluster_id: The cluster that this host already belongs to, so that no other admits it; empty
+            if none.
 
     Raises:
         InvalidRequest: The text is not a token.
-        Unavailable: Nobody answers at the address.
-        FailedPrecondition: It is no scheduler, or one of another cluster; the token is refused; or
-            a machine's clock is far off. For a person that is no reason: their token is used now.
-        DrayError: The cluster's own refusal.
+        Unavailable: The address is unreachable.
+        FailedPrecondition: The server is not a scheduler of this cluster, the token is rejected, or
+            a node's clock is far off. Skew does not fail a user's login, whose token is spent by
+            then.
+        DrayError: The cluster refused the request.
     """
     token, key, clock = Token.parse(text), new_key(), SystemClock()
     tls = token.tls(clock.unix_s())
@@ -113,7 +116,7 @@ async def enter(
             hint="copy both from one line that `dray token` has printed",
         )
     try:
-        # Also when it refuses: a new token takes a moment to reach every scheduler.
+        # Try even if the probe was rejected: a new token takes a moment to reach every scheduler.
         async with Client([address], tls=tls, limits=_LIMITS) as client:
             client.cluster_id = ClusterId(cluster_id) if cluster_id else None
             reply = await client.join(
@@ -136,10 +139,10 @@ async def enter(
 
 
 async def until_met(address: HostPort, text: str, limit_s: float) -> None:
-    """Wait until a scheduler answers at an address and accepts a token.
+    """Wait until a scheduler responds at an address and accepts a token.
 
     Raises:
-        DrayError: Why it did not within the limit.
+        DrayError: The last failure when the timeout expired.
     """
     token, clock = Token.parse(text), SystemClock()
     began_s = clock.monotonic_s()
@@ -148,12 +151,12 @@ async def until_met(address: HostPort, text: str, limit_s: float) -> None:
         try:
             met = await asyncio.to_thread(meet, address, token.tls(clock.unix_s()))
             if met is Met.OURS or left_s <= 0:
-                return  # else `enter` says what is wrong
+                return  # on timeout, `enter` reports the error
         except DrayError:
             if left_s <= 0:
                 raise
-        await clock.sleep(_AGAIN_S)
+        await clock.sleep(_RETRY_INTERVAL_S)
 
 
-def _duration(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     return f"{seconds / 3600:.0f} h" if seconds >= 5400 else f"{seconds / 60:.0f} min"

@@ -1,4 +1,4 @@
-"""Asks for a passphrase. It is never an argument: command lines are public."""
+"""Reads a passphrase from a file or a prompt, never from the publicly visible command line."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ BYTES_MAX: Final = 4_096
 
 
 def add_passphrase(parser: argparse._ActionsContainer) -> None:
-    """Add the argument that names a file in place of the question; also to a group of a parser."""
+    """Add `--passphrase-file` to a parser or an argument group."""
     parser.add_argument(
         "--passphrase-file",
         metavar="PATH",
@@ -24,14 +24,14 @@ def add_passphrase(parser: argparse._ActionsContainer) -> None:
 
 
 def passphrase(path: str | None, *, is_new: bool) -> str:
-    """Return the first line of a file, or what a person types.
+    """Return the first line of a file, or prompt for the passphrase.
 
     Args:
-        path: The file; None: ask.
-        is_new: Ask twice, so that a slip of the finger locks nobody out.
+        path: The file; None to prompt.
+        is_new: Prompt twice, so that a typo does not lock the user out.
 
     Raises:
-        UsageError: There is neither file nor terminal, or the two answers differ.
+        UsageError: There is neither a file nor a terminal, or the two entries differ.
     """
     if path is not None:
         try:

@@ -1,6 +1,7 @@
-"""Renews the certificate of a context once a day, beside a command that uses it.
+"""Renews a context's client certificate in the background, about once a day.
 
-A process of its own does it: a command that takes 0.2 s must neither wait for it nor end it.
+Renewal runs in a separate process: a command that takes 0.2 s must neither wait for it nor kill it
+on exit.
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ if TYPE_CHECKING:
 
 __all__ = ["begin", "is_due", "is_misdated", "renew"]
 
-# Of the 90 days that a certificate lasts: once a day, so that another authority reaches everybody.
+# Certificates last 90 days. Renewing daily distributes a rotated CA to every user.
 BEFORE_S: Final = 89 * 86_400.0
-_LEFT_MAX_S: Final = 91 * 86_400.0  # a certificate begins one day before it is made
-AGAIN_S: Final = 3_600.0  # after a try, successful or not; sooner if the end is near
-AGAIN_SHARE: Final = 0.1  # of the time that is left
-_MARK: Final = "renewing"  # its time is that of the last try
+_VALIDITY_MAX_S: Final = 91 * 86_400.0  # certificates are backdated by one day
+AGAIN_S: Final = 3_600.0  # after any attempt; shorter when expiry is near
+AGAIN_SHARE: Final = 0.1  # of the remaining validity
+_MARKER_FILE: Final = "renewing"  # its mtime is the time of the last attempt
 
 
 def is_due(saved: SavedContext, now_unix_s: float) -> bool:
@@ -37,44 +38,44 @@ def is_due(saved: SavedContext, now_unix_s: float) -> bool:
 
 def is_misdated(saved: SavedContext, now_unix_s: float) -> bool:
     """Return whether a context's certificate has expired or may not be valid yet; reads no file."""
-    return not 0 < saved.ends_unix_s - now_unix_s <= _LEFT_MAX_S
+    return not 0 < saved.ends_unix_s - now_unix_s <= _VALIDITY_MAX_S
 
 
 def begin(saved: SavedContext, environment: Mapping[str, str], now_unix_s: float) -> None:
-    """Start the renewal of a context, unless that was tried lately. Blocks on the disk only.
+    """Spawn the renewal process, unless one was tried recently. Blocks only on the disk.
 
-    Whether it succeeds, nobody waits for.
+    The caller does not wait for the result.
     """
-    mark = saved.folder / _MARK
-    again_s = min(AGAIN_S, AGAIN_SHARE * (saved.ends_unix_s - now_unix_s))
+    mark = saved.folder / _MARKER_FILE
+    retry_interval_s = min(AGAIN_S, AGAIN_SHARE * (saved.ends_unix_s - now_unix_s))
     try:
-        if mark.exists() and 0 <= now_unix_s - mark.stat().st_mtime < again_s:
+        if mark.exists() and 0 <= now_unix_s - mark.stat().st_mtime < retry_interval_s:
             return
         mark.touch()
     except OSError:
         return  # then nothing could be written either
-    # -P: a folder called `dray` where the user stands is not ours.
+    # -P: do not import a `dray` directory from the user's working directory.
     command = [sys.executable, "-P", "-m", "dray.cli", "context", "renew", saved.name]
     quiet = [
         (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDWR, 0),
-        (os.POSIX_SPAWN_DUP2, 0, 1),  # else a pipe behind the command would wait for its end
+        (os.POSIX_SPAWN_DUP2, 0, 1),  # or a pipeline would wait for the renewal to exit
         (os.POSIX_SPAWN_DUP2, 0, 2),
     ]
     with contextlib.suppress(OSError):
-        # A group of its own: Ctrl-C is not for it.
+        # A separate process group, so that Ctrl-C does not reach it.
         os.posix_spawn(sys.executable, command, environment, file_actions=quiet, setpgroup=0)
 
 
 async def renew(client: Client, saved: SavedContext, contexts: Contexts) -> SavedContext:
-    """Get a new certificate and write it, with what has changed about the cluster and the person.
+    """Get and save a new certificate, and refresh the scheduler addresses and the user's role.
 
     Args:
-        client: A client that shows the context's certificate.
+        client: A client that authenticates with the context's certificate.
         saved: The context.
-        contexts: Where it is kept.
+        contexts: The store that holds it.
 
     Raises:
-        DrayError: The cluster refuses, or does not answer.
+        DrayError: The cluster refuses or does not respond.
     """
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
@@ -85,15 +86,17 @@ async def renew(client: Client, saved: SavedContext, contexts: Contexts) -> Save
     assert isinstance(key, PrivateKey), "a key that `dray login` did not make"
     reply = await client.renew_certificate(certificate_request(key))
     status = await client.get_status()
-    now = [each.address for each in status.schedulers if each.address is not None]
+    addresses = [
+        scheduler.address for scheduler in status.schedulers if scheduler.address is not None
+    ]
     users = (await client.list_users()).users
-    own = next((user for user in users if user.name == saved.user), None)
+    account = next((user for user in users if user.name == saved.user), None)
     changed = replace(
         saved,
-        # The first is the one that was typed: it may be the only one that is reached from here.
-        hosts=tuple(dict.fromkeys((saved.hosts[0], *(now or saved.hosts))))[:ADDRESSES_MAX],
-        role=word(own.role) if own else saved.role,
-        projects=own.projects if own else saved.projects,
+        # Keep the address that the user typed first: it may be the only one reachable from here.
+        hosts=tuple(dict.fromkeys((saved.hosts[0], *(addresses or saved.hosts))))[:ADDRESSES_MAX],
+        role=word(account.role) if account else saved.role,
+        projects=account.projects if account else saved.projects,
         ends_unix_s=valid_until_unix_s(reply.certificate),
     )
     await asyncio.to_thread(

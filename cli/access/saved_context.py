@@ -1,4 +1,4 @@
-"""Access to a cluster, as it is kept on this machine."""
+"""Defines a saved context: the addresses and credentials that a user has for one cluster."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ __all__ = ["SavedContext"]
 
 @dataclass(frozen=True, slots=True)
 class SavedContext:
-    """Access to one cluster.
+    """A user's addresses and credentials for one cluster.
 
     Attributes:
-        name: Its name on this machine.
-        hosts: Schedulers, tried in turn.
+        name: The context's local name.
+        hosts: Scheduler addresses, tried in order.
         cluster_id: The cluster's id.
-        user: Who one is there.
-        role: What one may do, as of the last login or renewal.
+        user: The user's name in the cluster.
+        role: The user's role, as of the last login or renewal.
         projects: The projects that a deployer may change.
-        ends_unix_s: Until when the certificate holds.
-        folder: Where its files are.
+        ends_unix_s: When the certificate expires.
+        folder: The directory that holds the context's files.
     """
 
     name: str
@@ -46,5 +46,5 @@ class SavedContext:
 
     @property
     def ca(self) -> Path:
-        """The authorities of the cluster; the first one signs."""
+        """The cluster's CA certificates; the first is the signing CA."""
         return self.folder / "ca.pem"

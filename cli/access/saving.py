@@ -1,4 +1,4 @@
-"""Saves the access that a certificate gives to a cluster as a context, and uses it."""
+"""Saves a new client certificate as a context and makes that context current."""
 
 from __future__ import annotations
 
@@ -32,23 +32,23 @@ def save_access(
     cluster_id: str,
     name: str = "",
 ) -> SavedContext:
-    """Write a context, use it from now on, and return it.
+    """Save a context, make it current, and return it.
 
     Args:
-        contexts: Those of this person.
-        hosts: Schedulers, the one that is surely reached from here first.
-        tls: What this person shows.
-        user: Who they are.
-        known: What the cluster knows of them; None: it did not say.
-        cluster_id: The cluster.
-        name: Name of the context, which is replaced if there is one; empty: that of an earlier
-            login of this user to this cluster, or one that is free.
+        contexts: The user's context store.
+        hosts: Scheduler addresses; the first is known to be reachable from here.
+        tls: The user's credentials.
+        user: The user's name.
+        known: The cluster's record of the user; None if it could not be fetched.
+        cluster_id: The cluster's id.
+        name: The context to create or replace. If empty, that of this user's earlier login to this
+            cluster, or an unused name.
 
     Raises:
-        UsageError: The name cannot be one.
+        UsageError: The name is invalid.
     """
     saved = SavedContext(
-        name or _name(contexts, hosts[0].host, user, cluster_id),
+        name or _choose_name(contexts, hosts[0].host, user, cluster_id),
         tuple(dict.fromkeys(hosts))[:ADDRESSES_MAX],
         cluster_id,
         user,
@@ -62,9 +62,9 @@ def save_access(
 
 
 async def user_of(hosts: Sequence[HostPort], tls: Tls, name: str) -> User | None:
-    """Return what the cluster knows of a user who shows a certificate; None: it does not say.
+    """Fetch the cluster's record of a user; None if that fails.
 
-    Nothing depends on it: who has just used up a token must get their context.
+    Errors are ignored: a user who has just spent a token must still get a context.
     """
     try:
         async with Client(hosts[:1], tls=tls, limits=_LIMITS) as client:
@@ -74,15 +74,15 @@ async def user_of(hosts: Sequence[HostPort], tls: Tls, name: str) -> User | None
     return next((user for user in users if user.name == name), None)
 
 
-def _name(contexts: Contexts, host: str, user: str, cluster_id: str) -> str:
-    """Return the name for a context; access to something else is never replaced."""
+def _choose_name(contexts: Contexts, host: str, user: str, cluster_id: str) -> str:
+    """Choose a context name that does not replace the context of another cluster or user."""
     taken = set()
     for name in contexts.names():
         try:
-            found = contexts.read(name)
+            existing = contexts.read(name)
         except UsageError:
             continue  # damaged: nothing is lost with it
-        if (found.cluster_id, found.user) == (cluster_id, user):
+        if (existing.cluster_id, existing.user) == (cluster_id, user):
             return name
         taken.add(name)
     short = host[:_HOST_MAX]

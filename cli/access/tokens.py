@@ -1,4 +1,4 @@
-"""Makes tokens, and the command that is typed with one on the other machine."""
+"""Creates join and login tokens, with the `dray join` or `dray login` command that uses each."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ class Made:
     """A new token.
 
     Attributes:
-        text: What admits; nobody else has it.
-        token: What the cluster keeps of it.
-        command: What is typed on the other machine.
+        text: The secret token string; the cluster does not store it.
+        token: The cluster's record of the token.
+        command: The command to run on the other host.
     """
 
     text: str
@@ -46,21 +46,21 @@ class Made:
     command: str
 
     def __repr__(self) -> str:
-        """Return what the cluster knows of it."""
+        """Return a representation without the secret."""
         return f"Made({self.token!r})"
 
 
 def own_authority(context: Context) -> PublicKey:
-    """Return the key of the authority that signs this cluster's certificates. Blocks on the disk.
+    """Return the public key of the cluster's signing CA. Blocks on the disk.
 
     Raises:
-        FailedPrecondition: One is there without a certificate of such an authority.
+        FailedPrecondition: The connection does not use a cluster-issued certificate.
     """
     if context.settings.problem is not None:
         raise context.settings.problem
     files = context.settings.tls_files
     if files is not None:
-        key = _key_of(files.read().ca)
+        key = _first_public_key(files.read().ca)
         if key is not None:
             return key
     raise FailedPrecondition(
@@ -79,16 +79,16 @@ async def make(
     uses_max: int | None = None,
     hosts: Sequence[HostPort],
 ) -> Made:
-    """Make a token.
+    """Create a token.
 
     Args:
         client: A client of the cluster.
-        authority: Key of the cluster's authority.
-        kind: Who may join with it.
-        user: Who a person becomes.
-        ttl_s: How long it lasts; None: the cluster's default.
-        uses_max: How often it can be used; None: the cluster's default.
-        hosts: The schedulers that this machine talks to.
+        authority: The public key of the cluster's CA.
+        kind: Whether it admits a worker, a manager or a user.
+        user: The user that it logs in.
+        ttl_s: Its validity; None for the cluster's default.
+        uses_max: How often it can be used; None for the cluster's default.
+        hosts: The schedulers that this host talks to.
 
     Raises:
         DrayError: The cluster refuses.
@@ -97,23 +97,27 @@ async def make(
     certificate = token.own_authority(SystemClock().unix_s()).pem
     reply = await client.create_token(certificate, kind, user=user, ttl_s=ttl_s, uses_max=uses_max)
     assert reply.token is not None, "a token without what is kept of it"
-    # The authority may have changed since this machine got its certificate.
-    text = dataclasses.replace(token, authority=_key_of(reply.authority) or authority).text
-    address = await _address(client, hosts)
+    # The CA may have been rotated since this host got its certificate.
+    text = dataclasses.replace(
+        token, authority=_first_public_key(reply.authority) or authority
+    ).text
+    address = await _public_address(client, hosts)
     return Made(text, reply.token, _COMMANDS[kind].format(address=address, token=text))
 
 
-async def _address(client: Client, hosts: Sequence[HostPort]) -> str:
-    """Return where others reach a scheduler: not at this machine's loopback address."""
-    found = [host for host in hosts if not is_loopback(host.host)]
-    if not found:
+async def _public_address(client: Client, hosts: Sequence[HostPort]) -> str:
+    """Return a scheduler address for other hosts to use, avoiding loopback addresses."""
+    candidates = [host for host in hosts if not is_loopback(host.host)]
+    if not candidates:
         schedulers = (await client.get_status()).schedulers
-        found = [each.address for each in schedulers if each.address is not None]
-    host = (found or list(hosts))[0]
+        candidates = [
+            scheduler.address for scheduler in schedulers if scheduler.address is not None
+        ]
+    host = (candidates or list(hosts))[0]
     return host.host if host.port == API_PORT else str(host)
 
 
-def _key_of(certificates: bytes) -> PublicKey | None:
+def _first_public_key(certificates: bytes) -> PublicKey | None:
     """Return the key of the first certificate (PEM) if it can be in a token."""
     try:
         key = x509.load_pem_x509_certificate(certificates).public_key()

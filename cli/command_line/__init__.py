@@ -1,1 +1,1 @@
-"""Reads command lines: shared flags, what a name means, completion, habits of other tools."""
+"""Parses command lines: shared flags, target names, completion and hints for unknown commands."""

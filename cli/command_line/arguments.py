@@ -1,4 +1,4 @@
-"""Arguments that several verbs share."""
+"""Defines the flags and argument types that several commands share."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ def duration_s(text: str) -> float:
 
 
 def past_unix_s(text: str) -> float:
-    """Return the moment of an argument of `--since` or `--until`; see `moment_unix_s`."""
+    """Parse the value of `--since` or `--until` into Unix time; see `moment_unix_s`."""
     from dray.clock import SystemClock
 
     return moment_unix_s(text, SystemClock().unix_s())
 
 
 def moment_unix_s(text: str, now_s: float) -> float:
-    """Return the moment that a text means, read as `docker logs --since` reads it.
+    """Parse a time into Unix seconds, as `docker logs --since` does.
 
     Args:
         text: A duration before now (10m), a Unix time (1700000000), or ISO 8601: a date, perhaps
@@ -94,17 +94,17 @@ def add_format(parser: argparse.ArgumentParser, *formats: OutputFormat) -> None:
     """Add `--format`.
 
     Args:
-        parser: The verb's parser.
-        formats: Those that the verb has; all of them when none is given.
+        parser: The command's parser.
+        formats: The formats that the command supports; all if none is given.
     """
-    names = [each.value for each in formats or OutputFormat]
+    names = [output_format.value for output_format in formats or OutputFormat]
     parser.add_argument("--format", choices=names, help="output format")
 
 
 def add_reading(
     parser: argparse.ArgumentParser, *, directory: str, profile: str, env_file: str
 ) -> None:
-    """Add what a Compose file is read with; each with its help."""
+    """Add `--project-directory`, `--profile` and `--env-file`, with the given help texts."""
     parser.add_argument("--project-directory", metavar="DIR", help=directory)
     for flag, metavar, text in (("profile", "NAME", profile), ("env-file", "FILE", env_file)):
         name = f"{flag.replace('-', '_')}s"
@@ -112,7 +112,7 @@ def add_reading(
 
 
 def add_compose(parser: argparse.ArgumentParser) -> None:
-    """Add what says which project is meant, as `docker compose` does."""
+    """Add the `docker compose` flags that select and load a project."""
     parser.add_argument(
         "-f",
         "--file",
@@ -136,7 +136,7 @@ def add_compose(parser: argparse.ArgumentParser) -> None:
 
 
 def add_waiting(parser: argparse.ArgumentParser) -> None:
-    """Add how long a verb waits for what it began."""
+    """Add `--detach` and `--timeout`."""
     parser.add_argument("-d", "--detach", action="store_true", help="do not wait for the result")
     parser.add_argument(
         "--timeout",

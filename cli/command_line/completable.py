@@ -1,6 +1,7 @@
-"""Finds what a word of a command line may be, for the scripts that complete it in a shell.
+"""Lists the candidates for shell tab completion.
 
-The parser of each command knows what stands where: names of nodes, services, volumes …
+Each command's parser determines which kind of name an argument takes: node, service, volume and so
+on.
 """
 
 from __future__ import annotations
@@ -18,15 +19,15 @@ if TYPE_CHECKING:
 
 __all__ = ["KINDS", "kind_of", "names"]
 
-ANSWER_TIMEOUT_S: Final = 1.0  # of the cluster, while somebody waits for what Tab brings
+ANSWER_TIMEOUT_S: Final = 1.0  # short, because the user is waiting after pressing Tab
 _T = TypeVar("_T")
 
-# bash expands what it completes, commands in it as well, and others may have chosen a name.
-_PLAIN: Final = re.compile(r"[\w./:@-]+")
+# bash expands completions, including command substitutions, and other users choose the names.
+_SHELL_SAFE: Final = re.compile(r"[\w./:@-]+")
 
 
 def kind_of(words: Sequence[str]) -> str:
-    """Return what follows these words, one of `KINDS`; empty: a file, or nothing that has a name.
+    """Return the key of `KINDS` for the next word; empty for a file or anything else.
 
     Args:
         words: The command line before the word that is completed, without `dray`.
@@ -42,7 +43,7 @@ def kind_of(words: Sequence[str]) -> str:
             return ""
         parser = parser.actions.choices[rest.pop(0)]
     options: Mapping[str, argparse.Action] = parser._option_string_actions
-    places = [each for each in parser._actions if not each.option_strings]
+    positionals = [action for action in parser._actions if not action.option_strings]
     given, is_value = 0, False
     for word in rest:
         option = options.get(word)
@@ -50,35 +51,40 @@ def kind_of(words: Sequence[str]) -> str:
             given += not word.startswith("-")
         is_value = option is not None and option.nargs != 0
     if is_value:
-        return _kind(options[rest[-1]])
-    return _kind(places[min(given, len(places) - 1)]) if places else ""
+        return _argument_kind(options[rest[-1]])
+    return _argument_kind(positionals[min(given, len(positionals) - 1)]) if positionals else ""
 
 
-def _kind(action: argparse.Action) -> str:
-    """Return what an argument takes, by its name in the help."""
+def _argument_kind(action: argparse.Action) -> str:
+    """Return the kind of name that an argument takes, judged by its metavar."""
     if action.dest in ("project_name", "context"):
         return {"project_name": "projects", "context": "contexts"}[action.dest]
-    shown = str(action.metavar or "")
-    for mark, kind in _MARKS.items():
-        if mark in shown:
+    metavar = str(action.metavar or "")
+    for mark, kind in _KIND_BY_METAVAR.items():
+        if mark in metavar:
             return kind
     return ""
 
 
-# The first that is a part of an argument's name in the help counts.
-_MARKS: Final = {"[.SLOT]": "tasks", "SERVICE": "services", "VOLUME": "volumes", "NODE": "nodes"}
+# The first key that occurs in an argument's metavar wins.
+_KIND_BY_METAVAR: Final = {
+    "[.SLOT]": "tasks",
+    "SERVICE": "services",
+    "VOLUME": "volumes",
+    "NODE": "nodes",
+}
 
 
 def names(context: Context, kind: str) -> list[str]:
-    """Return the names of a kind that exist, without those that would mean more to a shell."""
-    return sorted(filter(_PLAIN.fullmatch, KINDS[kind](context))) if kind in KINDS else []
+    """Return the existing names of a kind, except those with shell metacharacters."""
+    return sorted(filter(_SHELL_SAFE.fullmatch, KINDS[kind](context))) if kind in KINDS else []
 
 
 def _ask(context: Context, question: Callable[[Client], Awaitable[_T]]) -> _T:
-    """Return the cluster's answer to a question.
+    """Run a query against the cluster with a short timeout.
 
     Raises:
-        DrayError: There is none, or not in time.
+        DrayError: It failed or timed out.
     """
     import asyncio
 
@@ -94,8 +100,8 @@ def _ask(context: Context, question: Callable[[Client], Awaitable[_T]]) -> _T:
         raise Unavailable("the cluster does not answer in time") from error
 
 
-def _services(context: Context) -> list[str]:
-    """Return the services of the Compose file here, or else those of the cluster in full."""
+def _list_services(context: Context) -> list[str]:
+    """Return the local Compose file's services, or else the cluster's as PROJECT/SERVICE."""
     from dray.cli.command_line.targets import services_here
     from dray.cli.exit_status import UsageError
 
@@ -103,15 +109,15 @@ def _services(context: Context) -> list[str]:
         return services_here(context)
     except UsageError:
         found = _ask(context, lambda client: client.list_services()).services
-        return [f"{each.record.project}/{each.record.spec.name}" for each in found]
+        return [f"{service.record.project}/{service.record.spec.name}" for service in found]
 
 
-def _tasks(context: Context) -> list[str]:
+def _list_tasks(context: Context) -> list[str]:
     """Return the services, and the slots of those that have several."""
     from collections import Counter
 
-    services = _services(context)
-    is_here = not any("/" in each for each in services)
+    services = _list_services(context)
+    is_here = not any("/" in service for service in services)
     project = ""
     if is_here:
         from dray.cli.command_line.targets import project_of
@@ -123,18 +129,18 @@ def _tasks(context: Context) -> list[str]:
     try:
         found = _ask(context, lambda client: client.list_tasks(project)).tasks
     except DrayError:
-        return services  # the file has said so much
-    slots = [each.slot for each in found]
-    counts = Counter(each.service_key for each in slots)
+        return services  # fall back to the Compose file's services
+    slots = [task.slot for task in found]
+    counts = Counter(slot.service_key for slot in slots)
     several = [
-        f"{'' if is_here else f'{each.project}/'}{each.service}.{each.slot}"
-        for each in slots
-        if counts[each.service_key] > 1
+        f"{'' if is_here else f'{slot.project}/'}{slot.service}.{slot.slot}"
+        for slot in slots
+        if counts[slot.service_key] > 1
     ]
     return [*services, *several]
 
 
-def _volumes(context: Context) -> list[str]:
+def _list_volumes(context: Context) -> list[str]:
     from dray.cli.storage.asking import ask_nodes
     from dray.cli.storage.core import is_anonymous, shown_name
 
@@ -145,26 +151,28 @@ def _volumes(context: Context) -> list[str]:
     return list(_ask(context, of))
 
 
-def _nodes(context: Context) -> list[str]:
-    return [each.record.name for each in _ask(context, lambda client: client.list_nodes()).nodes]
+def _list_nodes(context: Context) -> list[str]:
+    return [node.record.name for node in _ask(context, lambda client: client.list_nodes()).nodes]
 
 
-def _projects(context: Context) -> list[str]:
-    return [each.name for each in _ask(context, lambda client: client.list_projects()).projects]
+def _list_projects(context: Context) -> list[str]:
+    return [
+        project.name for project in _ask(context, lambda client: client.list_projects()).projects
+    ]
 
 
-def _contexts(context: Context) -> list[str]:
+def _list_contexts(context: Context) -> list[str]:
     from dray.cli.access.contexts import Contexts, config_folder
 
     return list(Contexts(config_folder(dict(context.settings.environment))).names())
 
 
 KINDS: Final[Mapping[str, Callable[[Context], list[str]]]] = {
-    "services": _services,
-    "tasks": _tasks,
-    "nodes": _nodes,
-    "projects": _projects,
-    "volumes": _volumes,
-    "contexts": _contexts,
+    "services": _list_services,
+    "tasks": _list_tasks,
+    "nodes": _list_nodes,
+    "projects": _list_projects,
+    "volumes": _list_volumes,
+    "contexts": _list_contexts,
 }
-"""What has names, and how they are found."""
+"""The function that lists the candidates, for each kind of name."""

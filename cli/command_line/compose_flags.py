@@ -13,7 +13,7 @@ _SLOT: Final = "write SERVICE.N for one replica of a service"
 _RUN_PORTS: Final = "`dray run` publishes no ports; `dray port` shows those of services"
 _STATES: Final = "`dray ps --format json` has the state of every task"
 
-# By command; "" is before it. Instead of a flag "" is whatever else there is.
+# By command; "" holds the global flags. The flag "" is the fallback for all others.
 _FLAGS: Final[Mapping[str, Mapping[str, str]]] = {
     "": {
         "--ansi": "NO_COLOR=1 turns colours off",
@@ -54,13 +54,13 @@ _FLAGS: Final[Mapping[str, Mapping[str, str]]] = {
 
 
 def hint_for(verb: str, unknown: Sequence[str]) -> str:
-    """Return what helps somebody who gave flags that a command has not.
+    """Return a hint for flags that a command does not have.
 
     Args:
-        verb: The command; empty: they stand before it.
-        unknown: What was not recognized; the first that has a hint counts.
+        verb: The command; empty for flags that precede it.
+        unknown: The unrecognized flags; the first that has a hint wins.
     """
     known = _FLAGS.get(verb, {})
-    found = (known.get(flag.partition("=")[0]) for flag in unknown)
+    hints = (known.get(flag.partition("=")[0]) for flag in unknown)
     other = known.get("", f"see `{f'dray {verb}'.rstrip()} --help`")
-    return next(filter(None, found), other)
+    return next(filter(None, hints), other)

@@ -1,6 +1,7 @@
-"""Says what does the work of commands that people know from other programs and dray has not.
+"""Suggests the dray equivalent of commands from other tools that dray does not have.
 
-`docker compose`, `docker service`, `docker stack` and `kubectl`; by one word, or by two.
+Covers `docker compose`, `docker service`, `docker stack` and `kubectl`, matched by one or two
+words.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ _UP: Final = "write a Compose file, then `dray up`"
 _LISTS: Final = "`dray ps` lists what runs, `dray ls` projects, `dray node ls` nodes"
 _STOP: Final = "`dray stop SERVICE` stops its containers and keeps the service"
 
-_INSTEAD: Final[Mapping[str, str]] = {
+_EQUIVALENTS: Final[Mapping[str, str]] = {
     "apply": "`dray up -f FILE`",
     "attach": "`dray logs -f SERVICE` follows its output",
     "build": "`dray up --build` builds the images and deploys them",
@@ -70,11 +71,13 @@ _INSTEAD: Final[Mapping[str, str]] = {
 
 
 def instead_of(word: str, behind: Sequence[str]) -> tuple[str, str]:
-    """Return what was typed, and what does its work; the latter is empty when nothing is known.
+    """Return the matched command and its dray equivalent, which is empty if none is known.
 
     Args:
-        word: The command that is not there.
-        behind: What follows it.
+        word: The unknown command.
+        behind: The arguments that follow it.
     """
     both = f"{word} {behind[0]}" if behind else word
-    return (both, _INSTEAD[both]) if both in _INSTEAD else (word, _INSTEAD.get(word, ""))
+    return (
+        (both, _EQUIVALENTS[both]) if both in _EQUIVALENTS else (word, _EQUIVALENTS.get(word, ""))
+    )

@@ -29,12 +29,12 @@ __all__ = [
 
 
 class NoProject(UsageError):
-    """Nothing says which project is meant."""
+    """Neither the command line, the environment nor a Compose file names a project."""
 
 
 @dataclass(frozen=True, slots=True)
 class Named:
-    """What was named: a project, perhaps one of its services, perhaps one of its slots (else 0)."""
+    """A project, optionally one of its services, and optionally a slot (0 if none)."""
 
     project: str
     service: str = ""
@@ -47,12 +47,12 @@ def add_project(
     has_short_file: bool = True,
     default: str = "that of the Compose file here or in a parent folder",
 ) -> None:
-    """Add what says which project is meant, with all that its name may depend on.
+    """Add `-p` and the other flags that the project's name may depend on.
 
     Args:
-        parser: The verb's parser.
-        has_short_file: Whether `-f` is short for `--file`, and nothing else.
-        default: What is meant when nothing is said, for the help.
+        parser: The command's parser.
+        has_short_file: Whether `-f` is available as short for `--file`.
+        default: The help's description of the default project.
     """
     parser.add_argument(
         "-p", "--project-name", metavar="NAME", help=f"name of the project (default: {default})"
@@ -110,14 +110,14 @@ def services_of(
     """
     if not texts:
         return project_of(given, context), []
-    found = [named(text, given, context, has_slot=False) for text in texts]
-    projects = {each.project for each in found}
+    targets = [named(text, given, context, has_slot=False) for text in texts]
+    projects = {target.project for target in targets}
     if len(projects) > 1:
         raise UsageError(
             f"services of {len(projects)} projects at once",
             hint="name the services of one project at a time",
         )
-    return projects.pop(), [each.service for each in found]
+    return projects.pop(), [target.service for target in targets]
 
 
 def project_of(given: argparse.Namespace, context: Context) -> str:
@@ -127,18 +127,18 @@ def project_of(given: argparse.Namespace, context: Context) -> str:
         UsageError: Nothing says which; the hint says how to.
     """
     environment = dict(context.settings.environment)
-    told: str = given.project_name or environment.get("COMPOSE_PROJECT_NAME", "")
-    return told or _of_file(given, environment)
+    name: str = given.project_name or environment.get("COMPOSE_PROJECT_NAME", "")
+    return name or _project_name_from_file(given, environment)
 
 
 def project_if_said(given: argparse.Namespace, context: Context) -> str:
-    """Return the project that the command line means; empty: it says nothing of one.
+    """Return the project that the flags select; empty if no such flag is given.
 
     Raises:
-        UsageError: It says something, and that leads to no project.
+        UsageError: The flags are given but identify no project.
     """
-    is_said = given.project_name or given.files or given.env_files or given.project_directory
-    return project_of(given, context) if is_said else ""
+    has_flags = given.project_name or given.files or given.env_files or given.project_directory
+    return project_of(given, context) if has_flags else ""
 
 
 def services_here(context: Context) -> list[str]:
@@ -148,21 +148,23 @@ def services_here(context: Context) -> list[str]:
         UsageError: There is none, or it has errors.
     """
     given = argparse.Namespace(files=None, project_directory=None, env_files=None)
-    return sorted(_read(given, dict(context.settings.environment))["services"])
+    return sorted(_read_compose_config(given, dict(context.settings.environment))["services"])
 
 
-def _of_file(given: argparse.Namespace, environment: dict[str, str]) -> str:
-    return str(_read(given, environment)["name"])
+def _project_name_from_file(given: argparse.Namespace, environment: dict[str, str]) -> str:
+    return str(_read_compose_config(given, environment)["name"])
 
 
-def _read(given: argparse.Namespace, environment: dict[str, str]) -> Mapping[str, Any]:
-    """Return the project of the Compose file that is meant."""
+def _read_compose_config(
+    given: argparse.Namespace, environment: dict[str, str]
+) -> Mapping[str, Any]:
+    """Return the canonical config of the selected Compose file."""
     from dray.cli.compose.files import load_request  # brings the loader of Compose files: 30 ms
     from dray.compose.canonical.config import read_project
     from dray.files import DiskFiles
 
     files = DiskFiles()
-    whole = argparse.Namespace(
+    flags = argparse.Namespace(
         files=given.files,
         project_name=None,
         project_directory=given.project_directory,
@@ -171,7 +173,7 @@ def _read(given: argparse.Namespace, environment: dict[str, str]) -> Mapping[str
         allow_ignored=True,
     )
     try:
-        request = load_request(whole, environment, str(Path.cwd()), files)
+        request = load_request(flags, environment, str(Path.cwd()), files)
     except UsageError as error:
         raise NoProject(
             "it is not clear which project is meant: there is no Compose file here",

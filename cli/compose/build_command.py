@@ -1,6 +1,6 @@
-"""The docker command that carries out the `build:` section of a service. Pure.
+"""Translates a service's `build:` section into a `docker build` command line. Pure.
 
-Every key is told to Docker. What only BuildKit's own command knows goes through `docker buildx`.
+Every key is passed to Docker. Keys that only BuildKit supports make it `docker buildx build`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from dray.compose import Build
 
 __all__ = ["BuildCommand", "build_command", "must_build"]
 
-_BUILDX: Final = (
+_BUILDX_ONLY_KEYS: Final = (
     "additional_contexts",
     "cache_to",
     "entitlements",
@@ -23,7 +23,7 @@ _BUILDX: Final = (
     "provenance",
     "sbom",
 )
-# Key and flag of what has one value, of what may be repeated, and of what is on or off.
+# Compose key to flag: single values, repeatable values, mappings and booleans.
 _VALUES: Final = {
     "network": "--network",
     "isolation": "--isolation",
@@ -77,7 +77,7 @@ def build_command(
         platform: The service's own platform; empty: it names none.
     """
     options: Mapping[str, Any] = build.options
-    is_buildx = any(options.get(key) for key in _BUILDX)
+    is_buildx = any(options.get(key) for key in _BUILDX_ONLY_KEYS)
     command = ["docker", "buildx", "build", "--load"] if is_buildx else ["docker", "build"]
     command += ["--tag", build.image]
     for key, flag in _VALUES.items():
@@ -88,25 +88,25 @@ def build_command(
             command += [flag, str(value)]
     for key, flag in _MAPS.items():
         for name, value in (options.get(key) or {}).items():
-            command += [flag, _assigned(key, name, value, images)]
+            command += [flag, _format_assignment(key, name, value, images)]
     command += [flag for key, flag in _FLAGS.items() if options.get(key)]
-    command += _others(options, secrets, platform)
+    command += _translated_flags(options, secrets, platform)
     context = str(options.get("context") or ".")
     inline = options.get("dockerfile_inline") or ""
     if inline:
         command += ["--file", "-"]
     elif options.get("dockerfile"):
-        command += ["--file", _dockerfile(context, str(options["dockerfile"]))]
+        command += ["--file", _dockerfile_path(context, str(options["dockerfile"]))]
     return BuildCommand(build.service, build.image, (*command, context), inline)
 
 
-def _dockerfile(context: str, path: str) -> str:
+def _dockerfile_path(context: str, path: str) -> str:
     """Return a Dockerfile's path: it is relative to a context on disk, and inside a remote one."""
     is_remote = "://" in context or context.startswith(("git@", "github.com/"))
     return path if is_remote else posixpath.join(context, path)
 
 
-def _assigned(key: str, name: str, value: Any, images: Mapping[str, str]) -> str:
+def _format_assignment(key: str, name: str, value: Any, images: Mapping[str, str]) -> str:
     if value is None:
         return name  # its value is the variable of that name
     text = str(value)
@@ -115,8 +115,10 @@ def _assigned(key: str, name: str, value: Any, images: Mapping[str, str]) -> str
     return f"{name}={text}"
 
 
-def _others(options: Mapping[str, Any], secrets: Mapping[str, Any], platform: str) -> list[str]:
-    """Return the flags of what is written otherwise here than there."""
+def _translated_flags(
+    options: Mapping[str, Any], secrets: Mapping[str, Any], platform: str
+) -> list[str]:
+    """Return the flags whose syntax differs between Compose and `docker build`."""
     command: list[str] = []
     for host in options.get("extra_hosts") or ():
         command += ["--add-host", str(host).replace("=", ":", 1)]
@@ -129,39 +131,39 @@ def _others(options: Mapping[str, Any], secrets: Mapping[str, Any], platform: st
         both = f"{limit['soft']}:{limit['hard']}" if isinstance(limit, Mapping) else str(limit)
         command += ["--ulimit", f"{name}={both}"]
     for mount in options.get("secrets") or ():
-        command += ["--secret", _secret(mount, secrets)]
+        command += ["--secret", _format_secret(mount, secrets)]
     return command
 
 
-def _secret(mount: Mapping[str, Any], secrets: Mapping[str, Any]) -> str:
+def _format_secret(mount: Mapping[str, Any], secrets: Mapping[str, Any]) -> str:
     source = str(mount["source"])
-    told = secrets.get(source) or {}
+    definition = secrets.get(source) or {}
     name = str(mount.get("target") or source)
-    if told.get("environment"):
-        return f"id={name},env={told['environment']}"
-    return f"id={name},src={told.get('file') or source}"
+    if definition.get("environment"):
+        return f"id={name},env={definition['environment']}"
+    return f"id={name},src={definition.get('file') or source}"
 
 
 def in_order(builds: Sequence[Build], services: Collection[str]) -> tuple[Build, ...]:
-    """Return the builds of some services, each behind those that it builds on."""
-    by_service = {each.service: each for each in builds}
-    found: dict[str, Build] = {}
+    """Return the builds of some services, each after the builds that it depends on."""
+    by_service = {build.service: build for build in builds}
+    ordered: dict[str, Build] = {}
 
     def add(name: str, above: tuple[str, ...]) -> None:
         build = by_service.get(name)
-        if build is None or name in found or name in above:
+        if build is None or name in ordered or name in above:
             return
         contexts: Any = build.options.get("additional_contexts") or {}
         for context in contexts.values():
             kind, _, base = str(context).partition(":")
             if kind == "service":
                 add(base, (*above, name))
-        found[name] = build
+        ordered[name] = build
 
     for name in by_service:
         if name in services:
             add(name, ())
-    return tuple(found.values())
+    return tuple(ordered.values())
 
 
 def must_build(
@@ -171,7 +173,7 @@ def must_build(
     *,
     is_forced: bool,
 ) -> list[Build]:
-    """Return what is to be built: all if forced, else what is missing or asks for it each time.
+    """Return the builds to run: all if forced, else missing images and `pull_policy: build`.
 
     Args:
         builds: What the file builds.

@@ -1,4 +1,4 @@
-"""The registry logins that commands send along; nodes read their own in the same way."""
+"""Re-exports the reader of Docker registry credentials, which the CLI and the nodes share."""
 
 from dray.registry_logins import credentials_of
 

@@ -1,4 +1,4 @@
-"""Calls of the docker command on this machine: images, builds, pushes."""
+"""Runs the local `docker` command to inspect, build, tag and push images."""
 
 from __future__ import annotations
 
@@ -27,20 +27,20 @@ __all__ = [
 ]
 
 ASK_LIMIT_S: Final = 30.0
-_SHOWN: Final = "{{.Id}} {{json .RepoDigests}} {{json .}}"
-# buildx dates what it attests of a build: unasked, that would make each build another image.
-_BUILDS: Final = {"BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}
+_INSPECT_FORMAT: Final = "{{.Id}} {{json .RepoDigests}} {{json .}}"
+# buildx timestamps its default attestations, which would give every build a new image id.
+_BUILD_ENVIRONMENT: Final = {"BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}
 
 
 @dataclass(frozen=True, slots=True)
 class LocalImage:
-    """An image of this machine's Docker.
+    """An image in the local Docker engine.
 
     Attributes:
-        image_id: The engine's id of it, "sha256:…".
-        digest: Its digest in the registry of its name, "sha256:…"; empty: it is not there.
-        content: Tells what runs, "sha256:…", where the id also tells when it was built: that is so
-            with containerd's store. It is that of one platform. Empty: the id tells.
+        image_id: The engine's id, "sha256:…".
+        digest: Its digest in the registry that its name refers to, "sha256:…"; empty if not there.
+        content: A digest of one platform's layers and config, "sha256:…", for containerd's image
+            store, where the id also depends on the build time. Empty if the id suffices.
     """
 
     image_id: str
@@ -54,46 +54,48 @@ def local_images(references: Iterable[str]) -> dict[str, LocalImage]:
     Raises:
         FailedPrecondition: There is no docker command, or its engine does not answer.
     """
-    found = {}
+    images = {}
     for reference in references:
-        asked = _docker("docker", "image", "inspect", "--format", _SHOWN, reference)
-        if asked.returncode == 0:
-            found[reference] = _local_image(reference, asked.stdout)
-        elif "No such image" not in asked.stderr:
-            raise FailedPrecondition(f"cannot list Docker's images: {asked.stderr.strip()}")
-    return found
+        result = _docker("docker", "image", "inspect", "--format", _INSPECT_FORMAT, reference)
+        if result.returncode == 0:
+            images[reference] = _local_image(reference, result.stdout)
+        elif "No such image" not in result.stderr:
+            raise FailedPrecondition(f"cannot list Docker's images: {result.stderr.strip()}")
+    return images
 
 
-def _local_image(reference: str, shown: str) -> LocalImage:
-    image_id, _, rest = shown.strip().partition(" ")
-    digests, _, whole = rest.partition(" ")
+def _local_image(reference: str, output: str) -> LocalImage:
+    image_id, _, rest = output.strip().partition(" ")
+    digests, _, inspection = rest.partition(" ")
     name = reference.partition("@")[0]
     name = name if ":" not in name.rpartition("/")[2] else name.rpartition(":")[0]
     name = name.removeprefix(f"{DOCKER_HUB}/")  # Docker leaves its own registry out
     known = dict(text.split("@", 1) for text in json.loads(digests or "null") or ())
-    # Only containerd's store calls an image as registries do.
-    content = _content(json.loads(whole)) if whole and image_id in known.values() else ""
+    # Only containerd's image store uses the registry digest as the image id.
+    content = (
+        _content_digest(json.loads(inspection)) if inspection and image_id in known.values() else ""
+    )
     return LocalImage(image_id, known.get(name, ""), content)
 
 
-def _content(found: dict[str, Any]) -> str:
-    """Return a digest of what of an image makes a difference to who runs it."""
-    parts = {key: found.get(key) for key in ("Os", "Architecture", "Variant", "RootFS")}
-    # Which settings are there when nobody set them is the engine's affair.
-    config = found.get("Config") or {}
+def _content_digest(inspection: dict[str, Any]) -> str:
+    """Return a digest of the parts of an image that affect a running container."""
+    parts = {key: inspection.get(key) for key in ("Os", "Architecture", "Variant", "RootFS")}
+    # Engines differ in which unset fields they include.
+    config = inspection.get("Config") or {}
     parts["Config"] = {key: value for key, value in config.items() if value}
     return f"sha256:{hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()}"
 
 
 def name_image(image_id: str, reference: str) -> None:
-    """Give an image of this machine's Docker one more name.
+    """Add a tag to a local image.
 
     Raises:
         FailedPrecondition: Docker refused.
     """
-    asked = _docker("docker", "tag", image_id, reference)
-    if asked.returncode:
-        raise FailedPrecondition(f"docker tag {reference}: {asked.stderr.strip()}")
+    result = _docker("docker", "tag", image_id, reference)
+    if result.returncode:
+        raise FailedPrecondition(f"docker tag {reference}: {result.stderr.strip()}")
 
 
 def build(command: BuildCommand, err: TextIO, environment: Mapping[str, str]) -> None:
@@ -109,7 +111,7 @@ def build(command: BuildCommand, err: TextIO, environment: Mapping[str, str]) ->
     """
     print(f"building {command.image} for {command.service}", file=err, flush=True)
     what = f"building {command.image}"
-    _run(command.command, what, err, command.stdin, _BUILDS | dict(environment))
+    _run(command.command, what, err, command.stdin, _BUILD_ENVIRONMENT | dict(environment))
 
 
 def push(reference: str, err: TextIO) -> None:
@@ -129,7 +131,7 @@ def _run(
     stdin: str = "",
     environment: Mapping[str, str] | None = None,
 ) -> None:
-    _need_docker()
+    _require_docker()
     done = subprocess.run(
         command,
         input=stdin,
@@ -144,7 +146,7 @@ def _run(
 
 
 def _docker(*command: str) -> subprocess.CompletedProcess[str]:
-    _need_docker()
+    _require_docker()
     try:
         return subprocess.run(
             command, capture_output=True, text=True, timeout=ASK_LIMIT_S, check=False
@@ -158,16 +160,16 @@ def _docker(*command: str) -> subprocess.CompletedProcess[str]:
 
 
 def compose_volumes(project: str) -> frozenset[str]:
-    """Return the volumes that `docker compose` has made for a project on this machine.
+    """Return the volumes that `docker compose` has created for a project on this host.
 
-    None when its Docker cannot be asked: it may be another machine's business.
+    The result is empty if the local Docker cannot be queried: this host may be only a client.
     """
     label = f"label=com.docker.compose.project={project}"
     try:
-        asked = _docker("docker", "volume", "ls", "--quiet", "--filter", label)
+        result = _docker("docker", "volume", "ls", "--quiet", "--filter", label)
     except FailedPrecondition:
         return frozenset()
-    return frozenset(asked.stdout.split()) if asked.returncode == 0 else frozenset()
+    return frozenset(result.stdout.split()) if result.returncode == 0 else frozenset()
 
 
 def has_docker() -> bool:
@@ -175,7 +177,7 @@ def has_docker() -> bool:
     return shutil.which("docker") is not None
 
 
-def _need_docker() -> None:
+def _require_docker() -> None:
     if not has_docker():
         raise FailedPrecondition(
             "building images needs the docker command, which is not on this machine's PATH",

@@ -1,7 +1,8 @@
-"""Refuses to start a service empty whose data `docker compose` has kept on this machine.
+"""Refuses a first deployment that could miss the data in local `docker compose` volumes.
 
-dray places a new service where there is room, and its volume is made there, empty. Who moves over
-from `docker compose` has the old volume on one machine, and would find a database without its data.
+dray places a new service on any node with free capacity and creates its volume there, empty. A user
+who migrates from `docker compose` has the old volume on one host, and would find the database
+without its data.
 """
 
 from __future__ import annotations
@@ -19,25 +20,25 @@ if TYPE_CHECKING:
 
 __all__ = ["check_old_data"]
 
-_OF_ONE_NODE: Final = frozenset({"node.hostname", "node.name", "node.id"})
+_NODE_IDENTITY_KEYS: Final = frozenset({"node.hostname", "node.name", "node.id"})
 
 
 async def check_old_data(client: Client, project: ProjectSpec) -> None:
-    """Refuse a new project whose services may begin without data that is on this machine.
+    """Refuse a new project whose services might start without data that is on this host.
 
-    Not while the cluster has one node, nor for a service that is told where to run.
+    Single-node clusters and services that are pinned to a node are exempt.
 
     Raises:
-        FailedPrecondition: It names the volumes, the services, and what to write.
+        FailedPrecondition: The message names the volumes, the services and the fix.
     """
     from dray.cli.compose.docker_client import compose_volumes
 
     if not project.volumes:
         return
     old = await asyncio.to_thread(compose_volumes, project.name)
-    names = {each.key: each.name for each in project.volumes if each.name in old}
-    free = [each for each in project.services if _is_free(each, names)]
-    if not free:
+    names = {volume.key: volume.name for volume in project.volumes if volume.name in old}
+    unpinned = [service for service in project.services if _may_miss_volume(service, names)]
+    if not unpinned:
         return
     try:
         await client.get_project(project.name, with_environment=False)
@@ -45,7 +46,7 @@ async def check_old_data(client: Client, project: ProjectSpec) -> None:
         if len((await client.list_nodes()).nodes) < 2:
             return
         volumes = ", ".join(sorted(names.values()))
-        services = ", ".join(each.name for each in free)
+        services = ", ".join(service.name for service in unpinned)
         raise FailedPrecondition(
             f"Docker on this machine has {volumes} of `docker compose`, and dray may run "
             f"{services} on another machine, with an empty volume; nothing was changed",
@@ -55,14 +56,14 @@ async def check_old_data(client: Client, project: ProjectSpec) -> None:
         ) from None
 
 
-def _is_free(service: ServiceSpec, volumes: Collection[str]) -> bool:
+def _may_miss_volume(service: ServiceSpec, volumes: Collection[str]) -> bool:
     """Return whether a service has one of the volumes, and no node that it must run on."""
     mounts = service.task.container.mounts
-    has_any = any(each.kind is MountKind.VOLUME and each.source in volumes for each in mounts)
+    has_any = any(mount.kind is MountKind.VOLUME and mount.source in volumes for mount in mounts)
     return has_any and not any(map(_names_node, service.placement.constraints))
 
 
 def _names_node(constraint: PlacementConstraint) -> bool:
     """Return whether a constraint is about one node."""
     is_address = constraint.key == "node.ip" and "/" not in constraint.value
-    return is_address or constraint.key in _OF_ONE_NODE
+    return is_address or constraint.key in _NODE_IDENTITY_KEYS

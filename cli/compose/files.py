@@ -21,7 +21,7 @@ __all__ = ["NAMES", "load_request"]
 
 NAMES: Final = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 _OVERRIDES: Final = tuple(name.replace(".y", ".override.y") for name in NAMES)
-_STREAMS: Final = (STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")  # they are in no project directory
+_STREAMS: Final = (STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")  # pipes have no project directory
 
 
 def load_request(
@@ -51,7 +51,7 @@ def load_request(
     if not named:
         base = directory or folder
         environment = _with_env_files(env_files, environment, folder, base, files)
-        named = _from_variable(environment) or _found(base, files.exists)
+        named = _files_from_variable(environment) or _search_upwards(base, files.exists)
         if not named:
             raise UsageError(
                 f"there is no {NAMES[0]} in {base} or above it", hint="name a Compose file with -f"
@@ -80,39 +80,39 @@ def _with_env_files(
     base: str,
     files: FileSystem,
 ) -> Mapping[str, str]:
-    """Return the environment with what the env files add to it; it wins over them."""
+    """Return the environment plus the env files' variables; the environment takes precedence."""
     added: dict[str, str] = {}
     for path in named or [os.path.join(base, ".env")]:
-        whole = _absolute(folder, path)
-        is_file = files.exists(whole) and not files.exists(f"{whole}/.")
-        content = files.read(whole, ENV_BYTES_MAX) if is_file else None
+        absolute_path = _absolute(folder, path)
+        is_file = files.exists(absolute_path) and not files.exists(f"{absolute_path}/.")
+        content = files.read(absolute_path, ENV_BYTES_MAX) if is_file else None
         if content is None or len(content) > ENV_BYTES_MAX:
             continue  # the loader says what is wrong with it
         try:
             parse_env(content, added, environment.get)
         except BadEnvFile as error:
-            raise UsageError(f"{whole}:{error.line}: {error.message}") from None
+            raise UsageError(f"{absolute_path}:{error.line}: {error.message}") from None
     return added | dict(environment)
 
 
-def _from_variable(environment: Mapping[str, str]) -> list[str]:
+def _files_from_variable(environment: Mapping[str, str]) -> list[str]:
     separator = environment.get("COMPOSE_PATH_SEPARATOR") or ":"
     return [path for path in environment.get("COMPOSE_FILE", "").split(separator) if path]
 
 
-def _found(folder: str, exists: Callable[[str], bool]) -> list[str]:
+def _search_upwards(directory: str, exists: Callable[[str], bool]) -> list[str]:
     while True:
-        base = _first(folder, NAMES, exists)
+        base = _first_existing(directory, NAMES, exists)
         if base:
-            override = _first(folder, _OVERRIDES, exists)
+            override = _first_existing(directory, _OVERRIDES, exists)
             return [base, override] if override else [base]
-        parent = os.path.dirname(folder)
-        if parent == folder:
+        parent = os.path.dirname(directory)
+        if parent == directory:
             return []
-        folder = parent
+        directory = parent
 
 
-def _first(folder: str, names: tuple[str, ...], exists: Callable[[str], bool]) -> str:
+def _first_existing(folder: str, names: tuple[str, ...], exists: Callable[[str], bool]) -> str:
     paths = (os.path.join(folder, name) for name in names)
     return next((path for path in paths if exists(path)), "")
 

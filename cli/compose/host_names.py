@@ -1,4 +1,4 @@
-"""Warns of host names that lead nobody to the cluster's proxies yet."""
+"""Warns about ingress host names whose DNS records do not point at the cluster."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Addresses", "astray", "host_warnings"]
 
-WITHIN_S: Final = 1.0  # for all names: what takes longer is not said
+WITHIN_S: Final = 1.0  # for all names together; slower lookups produce no warning
 HOSTS_MAX: Final = 16  # names that are looked up
 
 Addresses: TypeAlias = Mapping[str, frozenset[str]]
@@ -24,26 +24,31 @@ Addresses: TypeAlias = Mapping[str, frozenset[str]]
 
 
 async def host_warnings(client: Client, services: Iterable[ServiceSpec]) -> list[tuple[str, str]]:
-    """Return services whose routes are of no use yet, each with the reason."""
+    """Return the services whose ingress routes cannot work yet, each with the reason."""
     from dray.ingress import is_public
 
-    hosts = {host: each.name for each in services for it in each.dray.ingress for host in it.hosts}
+    hosts = {
+        host: service.name
+        for service in services
+        for route in service.dray.ingress
+        for host in route.hosts
+    }
     if not hosts:
         return []
     if not (await client.get_ingress()).is_enabled:
         host, service = next(iter(hosts.items()))
         return [(service, f"no machine serves {host} yet: run `dray ingress enable`")]
-    asked = [each for each in hosts if is_public(each) and each[0] != "*"][:HOSTS_MAX]
-    found = await asyncio.to_thread(_looked_up, asked) if asked else {}
-    infos = [node.info for node in (await client.list_nodes()).nodes] if found else []
+    public_hosts = [host for host in hosts if is_public(host) and host[0] != "*"][:HOSTS_MAX]
+    resolved = await asyncio.to_thread(_resolve_all, public_hosts) if public_hosts else {}
+    infos = [node.info for node in (await client.list_nodes()).nodes] if resolved else []
     machines = {info.advertise_address for info in infos if info is not None}
-    return [(hosts[host], why) for host, why in astray(found, machines)]
+    return [(hosts[host], why) for host, why in astray(resolved, machines)]
 
 
 def astray(found: Addresses, machines: Collection[str]) -> Iterator[tuple[str, str]]:
-    """Yield the names that do not lead to the cluster, each with the reason.
+    """Yield the names that do not resolve to the cluster, each with the reason.
 
-    Machines with private addresses may be reached by others, which nobody here knows.
+    Nodes with private addresses may be reachable under other addresses, so those are not compared.
     """
     is_known = bool(machines) and all(ipaddress.ip_address(each).is_global for each in machines)
     for host, addresses in found.items():
@@ -53,7 +58,7 @@ def astray(found: Addresses, machines: Collection[str]) -> Iterator[tuple[str, s
             yield host, f"{host} leads to {min(addresses)}, which is not a machine of this cluster"
 
 
-def _looked_up(hosts: Iterable[str]) -> Addresses:
+def _resolve_all(hosts: Iterable[str]) -> Addresses:
     """Look names up with the machine's resolver; none is waited for beyond `WITHIN_S`."""
     found: dict[str, frozenset[str]] = {}
 
@@ -67,8 +72,8 @@ def _looked_up(hosts: Iterable[str]) -> Addresses:
         except (OSError, UnicodeError):
             return
 
-    # The end of the program waits for no such thread.
-    threads = [threading.Thread(target=look_up, args=(each,), daemon=True) for each in hosts]
+    # Daemon threads, so that a slow lookup does not delay the exit.
+    threads = [threading.Thread(target=look_up, args=(host,), daemon=True) for host in hosts]
     for thread in threads:
         thread.start()
     ends_at_s = time.monotonic() + WITHIN_S

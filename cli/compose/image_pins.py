@@ -83,7 +83,7 @@ async def pin_images(
     unsettled = [service for service in project.services if needs[service.name] is not Need.NOTHING]
     if not unsettled:
         return project
-    cluster = _Cluster(client, project.name, credentials)
+    cluster = _EvidenceCollector(client, project.name, credentials)
     evidence = await cluster.gather(unsettled, stored, needs)
     if cluster.is_too_old:
         if pull == "always":
@@ -124,7 +124,7 @@ async def _stored_services(client: Client, project: str) -> dict[str, ServiceSpe
     return {service.name: service for service in spec.services} if spec else {}
 
 
-class _Cluster:
+class _EvidenceCollector:
     """Collects what nodes and registries know of images."""
 
     def __init__(self, client: Client, project: str, credentials: Mapping[str, bytes]) -> None:

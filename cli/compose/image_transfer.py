@@ -1,8 +1,8 @@
-"""Brings images that were built here to the nodes.
+"""Uploads locally built images to the nodes.
 
-`dray up` names each by its content, so that a new build is a new revision: by the digest that its
-registry gave it, or where its name says none, by a tag of ours. Such an image is given to every
-node that can be reached and lacks it, as the archive of `docker save`.
+`dray up` names each image by its content, so that a new build is a new revision: by its registry
+digest, or by a dray tag if its name has no registry. Images of the second kind are sent, as a
+`docker save` archive, to every reachable node that lacks them.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ if TYPE_CHECKING:
 
 __all__ = ["by_content", "send_images", "to_send"]
 
-AT_ONCE: Final = 4  # nodes that are given an image at the same time
-ALL_WITHIN_S: Final = 5.0  # nodes that are there have connected to a new leader
-ONE_WITHIN_S: Final = 15.0  # there is a leader again
+AT_ONCE: Final = 4  # nodes that receive an image at the same time
+ALL_WITHIN_S: Final = 5.0  # for live nodes to reconnect to a new leader
+ONE_WITHIN_S: Final = 15.0  # for a new leader to be elected
 LOOK_AGAIN_S: Final = 0.5
 PIECE_BYTES: Final = 1_048_576
 
 
 def to_send(builds: tuple[Build, ...], images: Mapping[str, LocalImage]) -> dict[str, str]:
-    """Return the ids of built images that no registry gets, by what each is to be called.
+    """Return the ids of built images that go to no registry, by their new reference.
 
     Args:
         builds: What the file builds.
@@ -51,7 +51,7 @@ def to_send(builds: tuple[Build, ...], images: Mapping[str, LocalImage]) -> dict
 
 
 def by_content(project: ProjectSpec, images: Mapping[str, LocalImage]) -> ProjectSpec:
-    """Return the project with its built images under the names of their content."""
+    """Return the project with its built images referenced by content."""
     from dray.model import PullPolicy
 
     def named(reference: str) -> str:
@@ -77,36 +77,36 @@ def by_content(project: ProjectSpec, images: Mapping[str, LocalImage]) -> Projec
 async def send_images(
     client: Client, images: Mapping[str, str], err: TextIO, *, is_color: bool = True
 ) -> None:
-    """Give images to all nodes that are there; who has them already takes nothing.
+    """Upload images to all reachable nodes that lack them.
 
     Args:
         client: The cluster.
-        images: Their ids by reference.
-        err: Is told what is sent, and which node did not take it.
+        images: Image ids by reference.
+        err: Receives progress and per-node failures.
         is_color: Whether a terminal gets colours.
 
     Raises:
-        DrayError: No node took one, or none is there.
+        DrayError: Every upload failed, or no node is reachable.
     """
-    nodes = await _nodes_there(client)
-    turns = asyncio.Semaphore(AT_ONCE)
+    nodes = await _reachable_nodes(client)
+    semaphore = asyncio.Semaphore(AT_ONCE)
     failures: list[DrayError] = []
 
     async def give(node: str, reference: str, image_id: str) -> None:
-        async with turns:
+        async with semaphore:
             try:
-                copied_bytes = await _give(client, node, reference, image_id, shown)
+                copied_bytes = await _upload_image(client, node, reference, image_id, progress)
             except DrayError as error:
                 failures.append(error)
-                shown.say(f"warning: {node} did not take {reference}: {error}")
+                progress.say(f"warning: {node} did not take {reference}: {error}")
                 return
             finally:
-                shown.end(reference, node)
+                progress.end(reference, node)
         if copied_bytes:
             size = f"{copied_bytes / 1_000_000:.0f} MB"
-            shown.say(f"{reference} sent to {node} ({size})", is_progress=True)
+            progress.say(f"{reference} sent to {node} ({size})", is_progress=True)
 
-    with Transfers(err, is_color=is_color) as shown:
+    with Transfers(err, is_color=is_color) as progress:
         async with asyncio.TaskGroup() as group:
             for reference, image_id in images.items():
                 for node in nodes:
@@ -115,23 +115,23 @@ async def send_images(
         raise failures[0]
 
 
-async def _nodes_there(client: Client) -> list[str]:
-    """Return the nodes that can be reached; a leader that is new may have to hear of them first.
+async def _reachable_nodes(client: Client) -> list[str]:
+    """Return the reachable nodes, waiting briefly for them to connect to a new leader.
 
     Raises:
         Unavailable: None can.
     """
     from dray.model import NodeCondition
 
-    there = (NodeCondition.READY, NodeCondition.ISOLATED)
+    reachable = (NodeCondition.READY, NodeCondition.ISOLATED)
     clock = SystemClock()
     began_s = clock.monotonic_s()
     while True:
         reply = await client.list_nodes()
-        nodes = [each.record.name for each in reply.nodes if each.condition in there]
-        is_whole = all(each.condition is not NodeCondition.UNKNOWN for each in reply.nodes)
+        nodes = [node.record.name for node in reply.nodes if node.condition in reachable]
+        are_all_known = all(node.condition is not NodeCondition.UNKNOWN for node in reply.nodes)
         waited_s = clock.monotonic_s() - began_s
-        if (nodes and is_whole) or waited_s >= (ALL_WITHIN_S if nodes else ONE_WITHIN_S):
+        if (nodes and are_all_known) or waited_s >= (ALL_WITHIN_S if nodes else ONE_WITHIN_S):
             break
         await clock.sleep(LOOK_AGAIN_S)
     if not nodes:
@@ -142,24 +142,26 @@ async def _nodes_there(client: Client) -> list[str]:
     return nodes
 
 
-async def _give(client: Client, node: str, reference: str, image_id: str, shown: Transfers) -> int:
-    """Give an image to a node; return how many bytes it took."""
+async def _upload_image(
+    client: Client, node: str, reference: str, image_id: str, shown: Transfers
+) -> int:
+    """Upload an image to a node; return the bytes sent, 0 if the node has it already."""
     from dray.views import ImageIdentity
 
     image = ImageIdentity(reference, image_id)
     try:
-        await client.load_image(node, image, _nothing())
+        await client.load_image(node, image, _empty_archive())
     except (NotFound, InvalidRequest):  # nodes of the last release try to unpack it
-        async with contextlib.aclosing(_saved(reference)) as archive:
-            sent = _counted(archive, lambda size: shown.note("sending", reference, node, size))
+        async with contextlib.aclosing(_docker_save(reference)) as archive:
+            sent = _count_bytes(archive, lambda size: shown.note("sending", reference, node, size))
             return (await client.load_image(node, image, sent)).copied_bytes
     return 0
 
 
-async def _counted(
+async def _count_bytes(
     archive: AsyncGenerator[bytes, None], note: Callable[[int], None]
 ) -> AsyncGenerator[bytes, None]:
-    """Yield the pieces of an archive, and note how many bytes they come to."""
+    """Yield the chunks of an archive and report the running byte count."""
     size = 0
     async for piece in archive:
         yield piece
@@ -167,12 +169,12 @@ async def _counted(
         note(size)
 
 
-async def _nothing() -> AsyncGenerator[bytes, None]:
-    """Yield an empty archive: who is given it only says whether it has the image."""
+async def _empty_archive() -> AsyncGenerator[bytes, None]:
+    """Yield an empty archive, which only asks a node whether it has the image."""
     yield b""
 
 
-async def _saved(reference: str) -> AsyncGenerator[bytes, None]:
+async def _docker_save(reference: str) -> AsyncGenerator[bytes, None]:
     """Yield the archive of an image of this machine's engine."""
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
@@ -184,8 +186,8 @@ async def _saved(reference: str) -> AsyncGenerator[bytes, None]:
         while piece := await process.stdout.read(PIECE_BYTES):
             yield piece
         if await process.wait():
-            said = (await process.stderr.read()).decode(errors="replace").strip()
-            raise FailedPrecondition(f"docker save {reference}: {said}")
+            message = (await process.stderr.read()).decode(errors="replace").strip()
+            raise FailedPrecondition(f"docker save {reference}: {message}")
     finally:
         if process.returncode is None:
             process.kill()

@@ -42,13 +42,13 @@ def built(
     own = tuple(each for each in loaded.builds if each.service in names)  # not what they build on
     loaded = dataclasses.replace(loaded, builds=own)
     try:
-        local = _local(loaded.builds) if has_docker() else {}
+        local = _inspect_built_images(loaded.builds) if has_docker() else {}
     except FailedPrecondition:
         if not given.no_build:
             raise
         local = {}  # without an engine there are none; the nodes pull what a registry has
     if not given.dry_run:
-        _check_there(loaded, local)
+        _check_images_exist(loaded, local)
     images = to_send(loaded.builds, local)
     if not given.dry_run:
         for reference, image_id in images.items():
@@ -56,21 +56,21 @@ def built(
     return dataclasses.replace(loaded, project=by_content(loaded.project, local)), images
 
 
-def _local(builds: Iterable[Build]) -> dict[str, LocalImage]:
-    """Return the built images that are here.
+def _inspect_built_images(builds: Iterable[Build]) -> dict[str, LocalImage]:
+    """Return the built images that exist locally.
 
-    One for several platforms is told by its id, which covers them all.
+    A multi-platform image is identified by its id, which covers all platforms.
     """
-    found = local_images(each.image for each in builds)
+    images = local_images(each.image for each in builds)
     for each in builds:
         platforms: Any = each.options.get("platforms") or ()
-        if each.image in found and len(platforms) > 1:
-            found[each.image] = dataclasses.replace(found[each.image], content="")
-    return found
+        if each.image in images and len(platforms) > 1:
+            images[each.image] = dataclasses.replace(images[each.image], content="")
+    return images
 
 
-def _check_there(loaded: Loaded, local: Collection[str]) -> None:
-    """Refuse to run what only this machine could have built and has not."""
+def _check_images_exist(loaded: Loaded, local: Collection[str]) -> None:
+    """Refuse a service whose image can only come from a local build and was not built."""
     services = cast("dict[str, Any]", loaded.config["services"])
     for each in loaded.builds:
         if each.image not in local and not services[each.service].get("image"):
@@ -80,7 +80,7 @@ def _check_there(loaded: Loaded, local: Collection[str]) -> None:
             )
 
 
-def _references(context: Context, project: str) -> frozenset[str]:
+def _deployed_references(context: Context, project: str) -> frozenset[str]:
     """Return the images that the cluster runs of a project: their registries have them."""
     from dray.cli.connection import ask
 
@@ -105,11 +105,11 @@ def _build(given: argparse.Namespace, context: Context, loaded: Loaded) -> None:
     to_push = {
         reference: image
         for reference, image in local_images(images.values()).items()
-        # With containerd's store every image has a digest, its own, whoever has it beside it.
+        # With containerd's store even an unpushed image has a digest, equal to its id.
         if names_registry(reference) and image.digest in {"", image.image_id}
     }
     is_known = not any(image.digest for image in to_push.values())
-    there = frozenset[str]() if is_known else _references(context, loaded.project.name)
+    deployed = frozenset[str]() if is_known else _deployed_references(context, loaded.project.name)
     for reference, image in to_push.items():
-        if f"{reference}@{image.digest}" not in there:
+        if f"{reference}@{image.digest}" not in deployed:
             push(reference, context.err)

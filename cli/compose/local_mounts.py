@@ -47,7 +47,7 @@ FOLDER_BYTES_MAX: Final = 1_000_000  # of all of them
 
 @dataclass(frozen=True, slots=True)
 class LocalFile:
-    """A file as a container finds it that mounts it: who may read it stays as it is."""
+    """A local file's content, with the mode and owner that its copy keeps."""
 
     content: bytes
     mode: int
@@ -56,7 +56,7 @@ class LocalFile:
 
     @property
     def is_secret(self) -> bool:
-        """Whether not everybody on this machine may read it, as a private key."""
+        """Whether the file is not world-readable, like a private key."""
         return not self.mode & 0o004
 
 
@@ -97,7 +97,7 @@ class LocalFiles:
     def __init__(
         self, folder: str, read: Callable[[str], Source], sources: Collection[str] = ()
     ) -> None:
-        """Look at a project directory.
+        """Prepare to read the paths of a project directory.
 
         Args:
             folder: Its absolute path.
@@ -162,12 +162,12 @@ def with_copies(
             if (service.name, mount.target) not in copied:
                 mounts.append(mount)
                 continue
-            found = files.read(mount.source).files
-            assert found is not None, mount.source
-            if "" not in found:  # hides what the image has there, as the directory would
+            source_files = files.read(mount.source).files
+            assert source_files is not None, mount.source
+            if "" not in source_files:  # hides what the image has there, as the directory would
                 options = TmpfsOptions(mode=0o755)
                 mounts.append(Mount(MountKind.TMPFS, "", mount.target, True, tmpfs=options))
-            for path, file in found.items():
+            for path, file in source_files.items():
                 target = posixpath.join(mount.target, path) if path else mount.target
                 if path and _is_hidden(target, mount.target, taken):
                     continue

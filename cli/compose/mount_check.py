@@ -90,12 +90,12 @@ def cluster_facts(
     connected = [node.info for node in nodes if node.info is not None and node.info.boot_id]
     has_one_node = len(nodes) <= 1
     is_local = is_direct and has_one_node and all(info.boot_id == boot_id for info in connected)
-    own = (
+    local_nodes = (
         (info.name, info.node_id, info.advertise_address)
         for info in connected
         if info.boot_id == boot_id and (is_direct or info.advertise_address in addresses)
     )
-    return ClusterFacts(deployed, next(own, ()), has_one_node, is_local)
+    return ClusterFacts(deployed, next(local_nodes, ()), has_one_node, is_local)
 
 
 def _read_proc(name: str) -> str:

@@ -23,14 +23,14 @@ from dray.model import GLOBAL_KINDS, ConstraintOp, Mount, MountKind, ProjectSpec
 
 __all__ = ["ClusterFacts", "MountPlan", "plan_mounts"]
 
-_SQLITE: Final = b"SQLite format 3\0"
-_BOLT: Final = b"\xed\xda\x0c\xed"  # from byte 16 on
+_SQLITE_MAGIC: Final = b"SQLite format 3\0"
+_BOLT_MAGIC: Final = b"\xed\xda\x0c\xed"  # from byte 16 on
 _DATA_NAMES: Final = frozenset({"acme.json"})  # Traefik keeps its certificates there
 _NODE_KEYS: Final = frozenset({"node.hostname", "node.name", "node.id", "node.ip"})
 _FILE_NAME: Final = re.compile(
     r".*\.(cfg|cnf|conf|crt|env|ini|js|json|key|pem|properties|py|sh|sql|toml|xml|ya?ml)|Caddyfile"
 )
-_NAMED_MAX: Final = 5  # paths in one message
+_PATHS_LISTED_MAX: Final = 5  # paths in one message
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,13 +113,15 @@ def plan_mounts(
         elif note := planner.find_note(bind):
             notes.setdefault(note, {})[path] = None
     for note, paths in notes.items():
-        more = f" and {len(paths) - _NAMED_MAX} more" if len(paths) > _NAMED_MAX else ""
-        plan.notes.append(f"{note}: {', '.join(list(paths)[:_NAMED_MAX])}{more}")
+        more = (
+            f" and {len(paths) - _PATHS_LISTED_MAX} more" if len(paths) > _PATHS_LISTED_MAX else ""
+        )
+        plan.notes.append(f"{note}: {', '.join(list(paths)[:_PATHS_LISTED_MAX])}{more}")
     return plan
 
 
 class _Planner:
-    """Answers for one bind mount at a time, from indexes of the file and the deployed project."""
+    """Decides one bind mount at a time, from indexes of the new and the deployed project."""
 
     def __init__(
         self, project: ProjectSpec, files: LocalFiles, cluster: ClusterFacts, is_recreated: bool
@@ -170,7 +172,7 @@ class _Planner:
         mount, source = bind.mount, self._files.read(bind.mount.source)
         if bind.path in self._deployed_paths or not _creates_source(mount):
             return None
-        if not source.has_content and (former := self._find_former_path(bind)):
+        if not source.has_content and (former := self._find_previous_path(bind)):
             return (
                 f"would start empty: {bind.service.name} keeps its data in {former}, and this "
                 "project directory is another one",
@@ -217,7 +219,7 @@ class _Planner:
         file = (self._files.read(bind.mount.source).files or {}).get("")
         if file is None or not file.content or posixpath.basename(bind.path) in _DATA_NAMES:
             return False
-        return not file.content.startswith(_SQLITE) and file.content[16:20] != _BOLT
+        return not file.content.startswith(_SQLITE_MAGIC) and file.content[16:20] != _BOLT_MAGIC
 
     def _find_writer(self, bind: _Bind) -> _Bind | None:
         """Return a writable mount above a source, of the source itself, or inside it."""
@@ -225,7 +227,7 @@ class _Planner:
         above = next((self._writers[path] for path in paths if path in self._writers), None)
         return above or self._writers_below.get(bind.path)
 
-    def _find_former_path(self, bind: _Bind) -> str:
+    def _find_previous_path(self, bind: _Bind) -> str:
         """Return where the deployed service has the same relative source, if it writes to it."""
         before = self._deployed.get((bind.service.name, bind.mount.target))
         if before is None or before.mount.read_only:

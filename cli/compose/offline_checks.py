@@ -1,4 +1,4 @@
-"""Finds without a cluster what `dray up` refuses after it has loaded a project."""
+"""Runs the checks of `dray up` that need no cluster: request size and local bind mounts."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """Pulls new images on the nodes before `dray up` stops anything.
 
-`dray up` has the nodes that run a service fetch its new image before it changes anything. An image
-that none of them gets, as with a misspelt tag or a registry that is away, thus ends the command and
-no container. It goes on without a node that cannot be asked: that one fetches when a task begins.
+The nodes that run a service pull its new image first. An image that none of them can pull, because
+of a misspelt tag or an unreachable registry, fails the command and stops no container. A node that
+cannot be reached is skipped; it pulls when a task starts.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ _T = TypeVar("_T")
 
 AT_ONCE: Final = 4  # images at the same time, and nodes that fetch one of them
 NAMED_MAX: Final = 100  # services whose tasks are asked for by name; of more, all tasks are
-ALL_WITHIN_S: Final = 1_800.0  # then tasks are stopped before their image is there
+ALL_WITHIN_S: Final = 1_800.0  # after that, the rollout starts without waiting for the images
 
-_RUNS: Final = (SlotState.RUNNING, SlotState.UNHEALTHY)
+_RUNNING_STATES: Final = (SlotState.RUNNING, SlotState.UNHEALTHY)
 
 
 @dataclass(frozen=True, slots=True)
-class _Wanted:
-    """A new image, a service that needs it, and the nodes that run what it follows."""
+class _PendingPull:
+    """A new image, a service that needs it, and the nodes that run the old image."""
 
     image: ImageFetch
     service: str
@@ -66,30 +66,30 @@ async def fetch_first(
     Raises:
         FailedPrecondition: No node could get an image.
     """
-    wanted = await _wanted(client, project, credentials)
+    wanted = await _pending(client, project, credentials)
     if not wanted:
         return
-    turns = asyncio.Semaphore(AT_ONCE)
+    semaphore = asyncio.Semaphore(AT_ONCE)
 
-    async def fetch(each: _Wanted) -> None:
-        async with turns:
+    async def fetch(each: _PendingPull) -> None:
+        async with semaphore:
             for first in range(0, len(each.nodes), AT_ONCE):
                 nodes = each.nodes[first : first + AT_ONCE]
-                if not await _Group(client, shown, project.name, each, nodes).fetch():
-                    return  # the others would only take as long to say the same
+                if not await _PullBatch(client, progress, project.name, each, nodes).fetch():
+                    return  # the other nodes would fail the same way
 
-    with Transfers(context.err, is_color=context.settings.is_color) as shown:
+    with Transfers(context.err, is_color=context.settings.is_color) as progress:
         try:
             async with asyncio.timeout(ALL_WITHIN_S):
-                await _all(fetch(each) for each in wanted)
+                await _gather_or_cancel(fetch(each) for each in wanted)
         except TimeoutError:
             text = f"new images are still being pulled after {ALL_WITHIN_S:g} s; continuing"
-            shown.say(f"dray: warning: {text}")
+            progress.say(f"dray: warning: {text}")
 
 
-async def _wanted(
+async def _pending(
     client: Client, project: ProjectSpec, credentials: Mapping[str, bytes]
-) -> list[_Wanted]:
+) -> list[_PendingPull]:
     """Return the images that are new to services that run."""
     try:
         old = (await client.get_project(project.name, with_environment=False)).spec
@@ -99,7 +99,7 @@ async def _wanted(
     changed = {
         each.name: each.pinned_image
         for each in project.services
-        if each.name in before and _is_to_fetch(before[each.name], each)
+        if each.name in before and _needs_pull(before[each.name], each)
     }
     if not changed:
         return []
@@ -107,13 +107,13 @@ async def _wanted(
     nodes: dict[tuple[str, str], set[str]] = {}
     named = sorted(changed) if len(changed) <= NAMED_MAX else ()
     for task in (await client.list_tasks(project.name, named)).tasks:
-        if task.state in _RUNS and task.node_name and task.slot.service in changed:
+        if task.state in _RUNNING_STATES and task.node_name and task.slot.service in changed:
             image = changed[task.slot.service]
             key = image.reference, image.platform
             services.setdefault(key, task.slot.service)
             nodes.setdefault(key, set()).add(task.node_name)
     return [
-        _Wanted(
+        _PendingPull(
             ImageFetch(reference, platform, credentials.get(registry_of(reference), b"")),
             service,
             tuple(sorted(nodes[reference, platform])),
@@ -122,8 +122,8 @@ async def _wanted(
     ]
 
 
-def _is_to_fetch(before: ServiceSpec, after: ServiceSpec) -> bool:
-    """Return whether a service gets another image, which the nodes that it has can fetch."""
+def _needs_pull(before: ServiceSpec, after: ServiceSpec) -> bool:
+    """Return whether a service gets a new image that its current nodes should pull."""
     image = after.task.container.image
     return (
         (image.reference != before.task.container.image.reference or not after.has_pin_of(before))
@@ -134,7 +134,7 @@ def _is_to_fetch(before: ServiceSpec, after: ServiceSpec) -> bool:
     )
 
 
-class _Group:
+class _PullBatch:
     """A few nodes that fetch an image at the same time."""
 
     def __init__(
@@ -142,14 +142,14 @@ class _Group:
         client: Client,
         shown: Transfers,
         project: str,
-        wanted: _Wanted,
+        wanted: _PendingPull,
         nodes: tuple[str, ...],
     ) -> None:
         self._client = client
-        self._shown = shown
+        self._progress = shown
         self._project = project
-        self._wanted = wanted
-        self._silent = set(nodes)  # have not said yet whether there is something to fetch
+        self._pending = wanted
+        self._unanswered = set(nodes)  # have not said yet whether there is something to fetch
         self._nodes = nodes
         self._pulling: set[str] = set()
         self._refusals: list[str] = []
@@ -160,25 +160,25 @@ class _Group:
         Raises:
             FailedPrecondition: None has, and some have tried.
         """
-        has_any = any(await _all(self._fetch_on(node) for node in self._nodes))
+        has_any = any(await _gather_or_cancel(self._fetch_on(node) for node in self._nodes))
         if self._refusals and not has_any:
             raise FailedPrecondition(
                 f"{self._refusals[0]}; nothing was changed",
                 hint="correct its name, log in to its registry with `docker login`, or try again",
-                context={"field": f"services.{self._wanted.service}.image"},
+                context={"field": f"services.{self._pending.service}.image"},
             )
         for refusal in self._refusals:
-            self._shown.say(f"dray: warning: {refusal}")
+            self._progress.say(f"dray: warning: {refusal}")
         return has_any
 
     async def _fetch_on(self, node: str) -> bool:
-        image, name, shown = self._wanted.image, self._wanted.name, self._shown
+        image, name, shown = self._pending.image, self._pending.name, self._progress
         replies = self._client.fetch_image(node, image, project=self._project)
         try:
             async with contextlib.aclosing(replies):
-                async for each in replies:
-                    self._heard(node, is_pulling=True)
-                    shown.note("pulling", name, node, each.done_bytes, each.total_bytes)
+                async for update in replies:
+                    self._record_first_response(node, is_pulling=True)
+                    shown.note("pulling", name, node, update.done_bytes, update.total_bytes)
         except DrayError as error:
             if error.context.get("image") == image.reference:
                 reason = short_digests(error.message)
@@ -190,24 +190,24 @@ class _Group:
         else:
             has_it = True
         shown.end(name, node)
-        self._heard(node, is_pulling=False)
+        self._record_first_response(node, is_pulling=False)
         return has_it
 
-    def _heard(self, node: str, *, is_pulling: bool) -> None:
-        """Note a node's first word; after the last one's tell who pulls."""
-        if node not in self._silent:
+    def _record_first_response(self, node: str, *, is_pulling: bool) -> None:
+        """Record a node's first response; after the last one, print which nodes are pulling."""
+        if node not in self._unanswered:
             return
-        self._silent.remove(node)
+        self._unanswered.remove(node)
         if is_pulling:
             self._pulling.add(node)
-        if self._pulling and not self._silent:
+        if self._pulling and not self._unanswered:
             names = ", ".join(sorted(self._pulling))
-            text = f"pulling {self._wanted.name} on {names}"
-            self._shown.say(text, is_progress=True)
+            text = f"pulling {self._pending.name} on {names}"
+            self._progress.say(text, is_progress=True)
 
 
-async def _all(works: Iterable[Coroutine[None, None, _T]]) -> list[_T]:
-    """Return what all come to; the first failure ends the others."""
+async def _gather_or_cancel(works: Iterable[Coroutine[None, None, _T]]) -> list[_T]:
+    """Return all results; the first failure cancels the others."""
     tasks = [asyncio.create_task(work) for work in works]
     try:
         return await asyncio.gather(*tasks)

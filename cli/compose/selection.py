@@ -1,4 +1,4 @@
-"""The services of a project that a command line chooses, and their scale. Pure."""
+"""Applies the command line's service selection and `--scale` overrides to a project. Pure."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ def select(
     services = {service.name: service for service in project.services}
     _check_names(project, names)
     wanted: set[str] = set()
-    open_names = list(names)
-    while open_names:
-        name = open_names.pop()
+    pending = list(names)
+    while pending:
+        name = pending.pop()
         if name in wanted or name not in services:
             continue
         wanted.add(name)
-        others = [each.service for each in services[name].depends_on]
+        others = [dependency.service for dependency in services[name].depends_on]
         steps = {pre_start_name(name, number) for number in range(1, len(others) + 1)}
-        open_names += [each for each in others if with_dependencies or each in steps]
+        pending += [each for each in others if with_dependencies or each in steps]
     kept = tuple(service for service in project.services if service.name in wanted)
     return dataclasses.replace(project, services=kept)
 
