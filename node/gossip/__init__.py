@@ -1,1 +1,1 @@
-"""Membership and facts, spread from node to node: a sans-IO core, and the driver of its sockets."""
+"""SWIM gossip for membership and service discovery: a sans-IO core and its socket driver."""

@@ -1,4 +1,4 @@
-"""The configuration of a gossip core: who the node is, and the parameters of the protocol."""
+"""Defines the gossip configuration: the node's identity and the SWIM protocol parameters."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["Identity", "Parameters"]
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Who this node is. It does not change during one life of its daemon."""
+    """This node's identity. `life` is the daemon's boot number, which grows at each restart."""
 
     cluster_id: ClusterId
     node_id: NodeId
@@ -25,7 +25,7 @@ class Identity:
     life: int
 
     def __post_init__(self) -> None:
-        """Check that it can be encoded.
+        """Check that the identity can be encoded.
 
         Raises:
             InvalidRequest: An id, the name, the address or the life is malformed.
@@ -39,59 +39,58 @@ class Identity:
             raise InvalidRequest(f"node {self.name!r} cannot gossip: {problem.reason}")
 
     def sender(self, incarnation: int) -> Sender:
-        """Return how this node signs its datagrams."""
+        """Return the sender header of this node's datagrams."""
         return Sender(self.node_id, self.life, incarnation, self.name, self.address)
 
 
 @dataclass(frozen=True, slots=True)
 class Parameters:
-    """The tunable numbers of the protocol; equal on all nodes of a cluster.
+    """Protocol parameters, which must be the same on all nodes of a cluster.
 
     A member that dies is probed after 0.6 · `probe_period_s` on average, suspected 0.4 to 0.9 s
-    later, and dead `suspicion_s` + 0.4 s after that: about 2.7 s, whatever the number of members.
-    Where ICMP passes, a machine that dies is probed after 0.25 s (`members.pulse`).
+    later, and declared dead `suspicion_s` + 0.4 s after that: about 2.7 s at any cluster size.
+    Where ICMP passes, a failed host is probed after 0.25 s (`members.pulse`).
 
     Attributes:
-        probe_period_s: One member is probed in each. Longer: slower detection, less traffic.
-        probe_timeout_min_s: Least time after which helpers are asked; the time itself follows the
-            member's round trips. Too low: a busy machine's every pause asks them.
-        probe_timeout_max_s: Greatest such time, before it is scaled by local health.
-        verdict_factor: The member is suspected after this many timeouts without any answer.
-        helpers: How many are asked. 0: a few lost datagrams are a suspicion.
-        parallel_probes: How many members are probed in a period while several are suspect.
-        witnesses: How many of the ring's next members check a suspicion at once. Below 3 a death
-            waits for the long suspicion.
-        confirmations: How many of them must agree for the shortest suspicion.
-        suspicion_s: Shortest time that a suspect has to refute. Below 1 s a busy machine is
-            declared dead.
-        suspicion_factor: The longest such time is this many times the shortest; nodes that are no
-            witnesses always wait that long.
-        verify_pings: How often a witness pings, each `verify_gap_s`. Below 3 loss is taken for
-            death.
-        verify_gap_s: See `verify_pings`.
-        last_chances: Pings before a verdict, each `last_chance_gap_s`.
-        last_chance_gap_s: See `last_chances`.
+        probe_period_s: One member is probed per period. Longer: slower detection, less traffic.
+        probe_timeout_min_s: Minimum wait before indirect probes; the actual timeout follows the
+            member's round-trip time. Too low: every pause of a busy host triggers them.
+        probe_timeout_max_s: Maximum of that timeout, before scaling by local health.
+        verdict_factor: A member is suspected after this many timeouts without a response.
+        helpers: Members asked for an indirect probe. 0: a few lost datagrams cause a suspicion.
+        parallel_probes: Members probed per period while several are suspect.
+        witnesses: How many of a suspect's ring successors verify the suspicion immediately. Below 3
+            a death waits for the long suspicion timeout.
+        confirmations: Witnesses that must agree for the shortest suspicion timeout.
+        suspicion_s: Shortest time that a suspect has to refute. Below 1 s a busy host is declared
+            dead.
+        suspicion_factor: Ratio of the longest suspicion timeout to the shortest. Nodes that are not
+            witnesses always use the longest.
+        verify_pings: Pings that a witness sends. Below 3 packet loss is mistaken for death.
+        verify_gap_s: Interval between those pings.
+        last_chances: Final pings before a suspect is declared dead or stalled.
+        last_chance_gap_s: Interval between those pings.
         contact_s: A member that was heard directly within this time is not declared dead.
-        reach_timeout_s: How long a kernel has to answer a connect.
-        refused_s: Shortest suspicion after two connections to the member were refused.
-        stalled_check_s: How often the witnesses look at a stalled member.
-        stalled_s: How long a member may be stalled before it is dead.
-        health_max: Highest local health score; probes wait 1 + score times as long.
-        gossip_period_s: News that waits is sent this often, to `gossip_fanout` members.
-        gossip_fanout: See `gossip_period_s`; 0: news rides on probes only.
-        spread_factor: News is sent `spread_factor` · ⌈log10(members + 1)⌉ times. Below 2 much is
-            left to digests.
-        join_period_s: Seeds are asked this often until one answers.
-        heal_period_s: This often one dead member and one absent seed are pinged: how soon a
-            partition heals.
-        sync_after_s: How long digests may differ before a sync; covers news that is on its way.
-        sync_period_s: A node starts at most one sync in each: bounds the traffic when views never
-            become equal.
-        sync_busy_s: The same while news is being told, of which most arrives by itself.
-        pull_timeout_s: How long an answer on a stream may take.
-        gone_keep_s: Dead and left members are forgotten after this long.
-        tombstone_keep_s: So are deletions of facts; above any usual partition, or deleted facts
-            reappear for a moment.
+        reach_timeout_s: Timeout of the TCP connect probe.
+        refused_s: Suspicion timeout after two connections to the member were refused.
+        stalled_check_s: Interval at which witnesses check a stalled member.
+        stalled_s: How long a member may be stalled before it is declared dead.
+        health_max: Highest local health score; probe timeouts are multiplied by 1 + score.
+        gossip_period_s: Interval at which queued updates are sent.
+        gossip_fanout: Members that they are sent to; 0: updates only piggyback on probes.
+        spread_factor: An update is sent `spread_factor` · ⌈log10(members + 1)⌉ times. Below 2 many
+            updates are left to anti-entropy.
+        join_period_s: Interval at which seeds are pinged until one responds.
+        heal_period_s: Interval at which one dead member and one absent seed are pinged; determines
+            how soon a partition heals.
+        sync_after_s: How long digests may differ before a sync; allows for updates in flight.
+        sync_period_s: Minimum interval between syncs that a node starts; bounds the traffic if
+            views never converge.
+        sync_busy_s: The same while updates are queued, since most arrive without a sync.
+        pull_timeout_s: Timeout of a pull over TCP.
+        gone_keep_s: Retention of members that are dead or have left.
+        tombstone_keep_s: Retention of fact tombstones. Must exceed any usual partition, or deleted
+            facts reappear briefly.
     """
 
     probe_period_s: float = 1.0

@@ -1,4 +1,4 @@
-"""The interface between the gossip protocol and the driver that owns sockets and timers.
+"""Defines the events and effects exchanged between the gossip core and its I/O driver.
 
 A core is a pure state machine: `handle(event, now_s)` takes one event and returns effects, in the
 order in which they are to be carried out. It has no clock, no socket and no randomness but the
@@ -81,15 +81,15 @@ class Rng(Protocol):
     """The seeded generator that a core is given; `random.Random` is one."""
 
     def random(self) -> float:
-        """Return a number from 0 up to, and without, 1."""
+        """Return a number in [0, 1)."""
         ...
 
     def randrange(self, stop: int, /) -> int:
-        """Return an integer from 0 up to, and without, `stop`."""
+        """Return an integer in [0, `stop`)."""
         ...
 
 
-# Events: what the driver tells the core.
+# Events: inputs from the driver to the core.
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +127,7 @@ class TimerFired:
 
 @dataclass(frozen=True, slots=True)
 class ReachProbed:
-    """What the kernel of `target` answered to a TCP connect, or that nothing came back in time.
+    """The result of a TCP connect probe of `target`, which may be a timeout.
 
     ANSWERED: its user space sent `data` back on the connection, not to be trusted.
     """
@@ -139,21 +139,21 @@ class ReachProbed:
 
 @dataclass(frozen=True, slots=True)
 class KernelFellSilent:
-    """The machine of `target` has stopped answering echo requests; see `members.pulse`."""
+    """The host of `target` has stopped answering ICMP echo requests; see `members.pulse`."""
 
     target: NodeId
 
 
 @dataclass(frozen=True, slots=True)
 class RanLate:
-    """The driver's loop ran this much later than it should have: the machine is starved."""
+    """The driver's event loop lagged by this much: the host is starved of CPU."""
 
     lateness_s: float
 
 
 @dataclass(frozen=True, slots=True)
 class ClockRead:
-    """What the machine's clock shows, in seconds since 1970; read every minute.
+    """The wall-clock time in Unix seconds; read every minute.
 
     Only the order of probes depends on it; with a wrong clock they come at uneven times.
     """
@@ -189,7 +189,7 @@ class PublishFact:
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """Command: an operator has removed these members for good; none of their lives comes back."""
+    """Command: an operator removed these members permanently; they cannot rejoin."""
 
     node_ids: tuple[NodeId, ...]
 
@@ -255,7 +255,7 @@ class ArmTimer:
 
 @dataclass(frozen=True, slots=True)
 class ProbeReach:
-    """Try a TCP connect to a member's gossip port and report what its kernel did as `ReachProbed`.
+    """Probe a member's gossip port by TCP connect, and report the result as `ReachProbed`.
 
     Once connected, `data` is sent as a stream's message; an answer counts as ANSWERED. Within
     `deadline_s`.
@@ -269,7 +269,7 @@ class ProbeReach:
 
 @dataclass(frozen=True, slots=True)
 class MemberChanged:
-    """A member's state, life or address is another one than before.
+    """A member's state, boot number or address changed.
 
     `before` is None for a new member.
     """
@@ -299,7 +299,7 @@ class FactRefused:
 
 @dataclass(frozen=True, slots=True)
 class EvidenceChanged:
-    """What this node's own probes find of somebody is another than before (`Core.evidence`).
+    """The results of this node's own probes (`Core.evidence`) changed.
 
     `number` grows with each change.
     """
@@ -322,23 +322,23 @@ Effect: TypeAlias = (
 
 @dataclass(slots=True)
 class Counts:
-    """What a core has counted since its start; `Core.counted` returns it by name.
+    """A core's counters since its start; `Core.counted` returns them by name.
 
     Attributes:
         junk: Datagrams and messages that cannot be decoded.
-        foreign: Of another cluster.
-        own: With this node's id as their sender (a clone, or a loop), or about its removal.
-        stale: Of an older life of their sender, or of a member beyond the limit.
+        foreign: Datagrams from another cluster.
+        own: Datagrams with this node's id as sender (a clone, or a loop), or about its removal.
+        stale: Datagrams from an older boot of their sender, or from a member beyond the limit.
         probes: Members probed.
-        hastened: Of those, out of turn: the member's kernel had fallen silent.
-        unanswered: Probes that were answered neither directly nor through helpers.
-        suspicions: Raised by this node's own probes.
-        refutations: Of suspicions of this node.
-        deaths: Declared by this node.
-        stalls: Declared by this node.
-        false_alarms: Members that this node considered dead and that returned in the same life.
-        syncs: Begun by this node.
-        pulls: Begun by this node.
+        hastened: Probes started early because the member stopped answering ICMP echo requests.
+        unanswered: Probes with neither a direct nor an indirect response.
+        suspicions: Suspicions raised by this node's own probes.
+        refutations: Refuted suspicions of this node.
+        deaths: Members that this node declared dead.
+        stalls: Members that this node declared stalled.
+        false_alarms: Members considered dead here that returned without a restart.
+        syncs: Syncs started by this node.
+        pulls: Pulls started by this node.
     """
 
     junk: int = 0
@@ -365,10 +365,10 @@ class Core(Protocol):
         ...
 
     def handle(self, event: Event, now_s: float) -> list[Effect]:
-        """Take one event and return what is to be done, in order.
+        """Handle one event and return the resulting effects, in order.
 
-        Never raises for anything that a peer sent: junk is counted and dropped. After any event the
-        state is whole.
+        Never raises for anything that a peer sent: junk is counted and dropped. The state is
+        consistent after every event.
         """
         ...
 
@@ -381,20 +381,20 @@ class Core(Protocol):
         ...
 
     def evidence(self, now_s: float) -> tuple[WitnessEvidence, ...]:
-        """Return what this node's own probes find of others, by target.
+        """Return the results of this node's own probes, sorted by target.
 
-        Every member that they do not reach, and those that it is a witness of.
+        Includes every unreachable member, and those for which this node is a witness.
         """
         ...
 
     def faults(self, now_s: float) -> tuple[tuple[FaultKind, str], ...]:
-        """Return what is wrong with this node's network or time, with a sentence for people."""
+        """Return this node's network and timing faults, each with a message for users."""
         ...
 
     def is_spreading(self, name: str) -> bool:
-        """Return whether a fact of this node is still being told for the first time.
+        """Return whether a fact of this node is still queued for its initial broadcast.
 
-        An empty name asks about the node's own state: its leaving.
+        An empty name refers to the node's own state, that is, its leave announcement.
         """
         ...
 
@@ -403,5 +403,5 @@ class Core(Protocol):
         ...
 
     def counted(self) -> dict[str, int]:
-        """Return what was counted since the start, by name; for metrics."""
+        """Return the counters since the start, by name; for metrics."""
         ...

@@ -1,7 +1,7 @@
-"""The effects of the event that is being handled: datagrams, filled up with news, and timers.
+"""Collects the datagrams and timers that the gossip core emits while handling one event.
 
-All parts of a core share one outbox. It signs and bounds everything that is sent, and it is where
-they find the store, the members and the counters.
+All components of a core share one outbox. It adds the sender header, piggybacks queued updates and
+enforces the datagram size. It also gives them access to the store, the members and the counters.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ class Outbox:
         return me
 
     def compose(self, message: Message, items: Iterable[bytes] = ()) -> bytes:
-        """Return a signed message without news."""
+        """Encode a message with the sender header and no piggybacked updates."""
         sender = self.identity.sender(self.me().incarnation)
         return encode(self.tag, sender, self.store.digest, message, items)
 
@@ -132,12 +132,12 @@ class Outbox:
         return DATAGRAM_BYTES_MAX - len(self.compose(Gossip()))
 
     def send(self, to: Address, message: Message, items: Iterable[bytes] = ()) -> None:
-        """Send a message with `items`, and as much news as fits beside them."""
+        """Send a message with `items`, and piggyback as many queued updates as fit."""
         data = self.compose(message, items)
         if len(self.queue):
             times_max = sends_max(self.roster.present + 1, self.parameters.spread_factor)
-            news = self.queue.take(DATAGRAM_BYTES_MAX - len(data), times_max)
-            data += b"".join(news)
+            updates = self.queue.take(DATAGRAM_BYTES_MAX - len(data), times_max)
+            data += b"".join(updates)
         assert len(data) <= DATAGRAM_BYTES_MAX, "items are chosen to fit"
         self._effects.append(SendDatagram(to, data))
 
@@ -148,7 +148,7 @@ class Outbox:
         self.send(address_of(member), message, self._with_state(member) + items)
 
     def compose_to_member(self, member: Member, message: Message) -> bytes:
-        """Return a message for a stream to a member, with what it is considered to be."""
+        """Encode a TCP message to a member, including our view of it if that is not ALIVE."""
         return self.compose(message, self._with_state(member))
 
     def answer(self, stream_id: int, message: Message, items: Iterable[bytes] = ()) -> None:

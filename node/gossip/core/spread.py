@@ -1,8 +1,8 @@
-"""The queue of news that is still to be sent to others, and how items fill datagrams.
+"""Queues gossip updates for retransmission and packs them into datagrams.
 
-An item rides along on whatever is sent, a bounded number of times that grows with the logarithm of
-the cluster's size, and is then dropped; receiving it from somebody else counts as half a send. Who
-missed it learns of it from a digest that differs (`facts.sync`).
+An update is piggybacked on outgoing messages a bounded number of times, which grows with the
+logarithm of the cluster size, and is then dropped. Receiving it from a peer counts as half a send.
+A node that missed it catches up through anti-entropy (`facts.sync`).
 """
 
 from __future__ import annotations
@@ -74,8 +74,8 @@ class SpreadQueue:
         """
         chosen: list[object] = []
         taken: list[bytes] = []
-        for looked_at, (subject, (item, _)) in enumerate(self._items.items()):
-            if looked_at >= LOOKED_AT_MAX or room_bytes < 0:
+        for scanned, (subject, (item, _)) in enumerate(self._items.items()):
+            if scanned >= LOOKED_AT_MAX or room_bytes < 0:
                 break
             if len(item) <= room_bytes:
                 chosen.append(subject)

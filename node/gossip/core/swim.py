@@ -89,13 +89,13 @@ __all__ = ["SwimCore"]
 SPREAD: Final = "spread"
 JOIN: Final = "join"
 HEAL: Final = "heal"
-FIRST_SPREAD_S: Final = 0.02  # news after a rest: what comes with it goes along
-SPREAD_DATAGRAMS_MAX: Final = 4  # to one member at a time, when much is to be told
+FIRST_SPREAD_S: Final = 0.02  # delay before the first update after idling, to batch others
+SPREAD_DATAGRAMS_MAX: Final = 4  # per member and round, when there is a backlog
 BACKLOG_ITEMS: Final = 8  # two datagrams of endpoints: more than that is much
-SEEDS_MAX: Final = 256  # addresses to join by, those of an earlier life included
-SEEDS_ASKED: Final = 16  # of them at a time
+SEEDS_MAX: Final = 256  # join addresses, including those saved before a restart
+SEEDS_ASKED: Final = 16  # seeds pinged at a time
 SPREAD_PIECES_MAX: Final = 4  # of a fact that rides along: about 100 endpoints
-FAREWELL_PEERS: Final = 8  # that are told at once when this node leaves
+FAREWELL_PEERS: Final = 8  # notified immediately when this node leaves
 CONTACT_SHOWN_S: Final = 1.0  # the view's times of contact are at most this old
 REMOVED_MAX: Final = 256  # members that one command removes
 ONE_WAY_PROBES: Final = (
@@ -154,7 +154,7 @@ class SwimCore:
             )
         )
 
-    # ---- the port
+    # ---- the `Core` interface
 
     def start(self, now_s: float) -> list[Effect]:
         """Return the first effects. Called once, before any event."""
@@ -163,7 +163,7 @@ class SwimCore:
         return self._take_effects(now_s)
 
     def handle(self, event: Event, now_s: float) -> list[Effect]:
-        """Take one event and return what is to be done, in order."""
+        """Handle one event and return the resulting effects, in order."""
         due_s = self._probing.next_at_s
         if now_s > due_s > self._overdue_s and not isinstance(event, TimerFired):
             self._overdue_s = due_s
@@ -181,7 +181,7 @@ class SwimCore:
                 if event.stream_id < 0 or self._syncing.is_awaited(event.stream_id):
                     self._on_data(event.data, event.source, event.stream_id, now_s)
             case ReachProbed():
-                self._on_reach(event, now_s)
+                self._on_tcp_probe(event, now_s)
             case KernelFellSilent():
                 self._probing.hasten(event.target, now_s)
             case ClockRead():
@@ -189,8 +189,8 @@ class SwimCore:
             case RanLate():
                 self._note_lateness(event.lateness_s, now_s)
             case Join():
-                own = self._identity.address
-                self._seeds = tuple(seed for seed in event.seeds if seed != own)[:SEEDS_MAX]
+                own_address = self._identity.address
+                self._seeds = tuple(seed for seed in event.seeds if seed != own_address)[:SEEDS_MAX]
                 self._on_join(now_s)
             case PublishFact():
                 self._on_publish(event, now_s)
@@ -221,8 +221,8 @@ class SwimCore:
         return self._store.digest
 
     def evidence(self, now_s: float) -> tuple[WitnessEvidence, ...]:
-        """Return what this node's own probes find of others, by target."""
-        found: list[WitnessEvidence] = []
+        """Return the results of this node's own probes, sorted by target."""
+        reports: list[WitnessEvidence] = []
         is_cut_off = self._is_cut_off()
         watched = self._suspicions.watched()
         for node_id in sorted(self._store):
@@ -234,7 +234,7 @@ class SwimCore:
             if not finding.is_told(now_s) and node_id not in watched:
                 continue
             last_s = self._contacts.of(node_id).last_s
-            found.append(
+            reports.append(
                 WitnessEvidence(
                     self._identity.node_id,
                     node_id,
@@ -245,38 +245,38 @@ class SwimCore:
                     is_cut_off,
                 )
             )
-        return tuple(found)
+        return tuple(reports)
 
     def faults(self, now_s: float) -> tuple[tuple[FaultKind, str], ...]:
-        """Return what is wrong with this node's network or time."""
-        found: list[tuple[FaultKind, str]] = []
+        """Return this node's network and timing faults."""
+        faults: list[tuple[FaultKind, str]] = []
         for node_id, contact in self._contacts.items():
             member = self._store.member(node_id)
             if member is None or not is_here(member):
                 continue
             if contact.streamed >= BLOCKED_PROBES:
                 text = f"{member.name} answers gossip over TCP but not over UDP: open UDP port "
-                found.append((FaultKind.UDP_BLOCKED, f"{text}{member.gossip_port} between nodes"))
+                faults.append((FaultKind.UDP_BLOCKED, f"{text}{member.gossip_port} between nodes"))
             elif contact.missed >= ONE_WAY_PROBES and self._contacts.heard_within(
                 node_id, 2.0 * ONE_WAY_PROBES * self._parameters.probe_period_s, now_s
             ):
                 text = f"{member.name} is heard but does not answer: look for a filter or route "
-                found.append((FaultKind.ONE_WAY_LINK, f"{text}that works in one direction"))
+                faults.append((FaultKind.ONE_WAY_LINK, f"{text}that works in one direction"))
         if now_s - self._cloned_at_s < CLONE_S:
             text = "another daemon uses this node's id: one of the two has a copied data "
-            found.append((FaultKind.CLONE, f"{text}folder; remove it there"))
+            faults.append((FaultKind.CLONE, f"{text}folder; remove it there"))
         lateness_s = self._awareness.lateness_s(now_s)
         if lateness_s >= LATE_FAULT_S:
             text = (
                 f"the gossip loop was {lateness_s:.1f} s late: the machine has too little CPU time"
             )
-            found.append((FaultKind.DAEMON_LATE, text))
-        return tuple(found)
+            faults.append((FaultKind.DAEMON_LATE, text))
+        return tuple(faults)
 
     def is_spreading(self, name: str) -> bool:
-        """Return whether a fact of this node is still being told for the first time.
+        """Return whether a fact of this node is still queued for its initial broadcast.
 
-        An empty name asks about the node's own state: its leaving.
+        An empty name refers to the node's own state, that is, its leave announcement.
         """
         if not name:
             return self._out.queue.has(self._identity.node_id)
@@ -298,7 +298,7 @@ class SwimCore:
         }
 
     def counted(self) -> dict[str, int]:
-        """Return what was counted since the start, by name."""
+        """Return the counters since the start, by name."""
         return {**dataclasses.asdict(self.counts), "late": self._awareness.late}
 
     def _take_effects(self, now_s: float) -> list[Effect]:
@@ -336,7 +336,7 @@ class SwimCore:
         elif kind == VERIFY:
             self._suspicions.on_verify(NodeId(about), now_s)
         elif kind == SPREAD:
-            self._on_spread(now_s)
+            self._on_broadcast_timer(now_s)
         elif kind == PULL:
             self._syncing.on_pull_timeout()
         elif kind == JOIN:
@@ -345,13 +345,13 @@ class SwimCore:
             self._on_heal(now_s)
 
     def _note_lateness(self, lateness_s: float, now_s: float) -> None:
-        """Note how late this node ran; after a standstill all probes and suspicions start again."""
+        """Record loop lag; after a long pause, restart all probes and suspicions."""
         if self._awareness.note_lateness(lateness_s, now_s) and lateness_s > JUMP_S:
             self._probing.drop_all()
             self._probing.begin(now_s)
             self._suspicions.restart_all(now_s)
 
-    def _on_spread(self, now_s: float) -> None:
+    def _on_broadcast_timer(self, now_s: float) -> None:
         self._spread_at_s = now_s
         backlog = 1 + len(self._out.queue) // BACKLOG_ITEMS
         fanout = self._parameters.gossip_fanout
@@ -387,7 +387,7 @@ class SwimCore:
         self._store.drop_tombstones(now_s - self._parameters.tombstone_keep_s)
         self._roster.forget_gone(now_s - self._parameters.gone_keep_s)
 
-    # ---- what arrives
+    # ---- incoming messages
 
     def _on_data(self, data: bytes, source: Address, stream_id: int, now_s: float) -> None:
         """Take a datagram (stream id 0) or a message of a stream."""
@@ -401,12 +401,14 @@ class SwimCore:
             if datagram.sender.life != self._identity.life:
                 self._cloned_at_s = now_s
         elif not self._is_leaving:
-            self._on_good(datagram, source, stream_id, now_s)
+            self._on_valid_datagram(datagram, source, stream_id, now_s)
 
-    def _on_good(self, datagram: Datagram, source: Address, stream_id: int, now_s: float) -> None:
+    def _on_valid_datagram(
+        self, datagram: Datagram, source: Address, stream_id: int, now_s: float
+    ) -> None:
         before = self._store.member(datagram.sender.node_id)
         was_here = before is not None and is_here(before)
-        sender = self._hear(datagram.sender, before, now_s)
+        sender = self._record_contact(datagram.sender, before, now_s)
         if sender is None:
             self.counts.stale += 1
             return
@@ -426,7 +428,7 @@ class SwimCore:
             self._out.send(source, Gossip(), (encode_rumour(rumour_of(member)),))
             self._suspicions.heard_stalled(member, now_s)
 
-    def _hear(self, sender: Sender, known: Member | None, now_s: float) -> Member | None:
+    def _record_contact(self, sender: Sender, known: Member | None, now_s: float) -> Member | None:
         """Note that a sender was heard, and return it as a member; None: it is to be ignored."""
         if known is not None and sender.life < known.life:
             return None
@@ -501,17 +503,17 @@ class SwimCore:
             self._out.timers.disarm(JOIN)
             self._syncing.pull(source, now_s)
 
-    def _on_reach(self, event: ReachProbed, now_s: float) -> None:
+    def _on_tcp_probe(self, event: ReachProbed, now_s: float) -> None:
         member = self._store.member(event.target)
         if member is None:
             return
         if event.reach is ReachKind.ANSWERED:
-            self._on_reach_answer(event, now_s)
+            self._on_tcp_ack(event, now_s)
             return
         self._probing.found_reach(event.target, event.reach)
         self._suspicions.found_reach(member, event.reach, now_s)
 
-    def _on_reach_answer(self, event: ReachProbed, now_s: float) -> None:
+    def _on_tcp_ack(self, event: ReachProbed, now_s: float) -> None:
         """Take a target's own answer to a ping on a stream: it lives."""
         datagram = decode(event.data)
         if isinstance(datagram, Malformed) or datagram.cluster_tag != self._out.tag:
@@ -519,7 +521,7 @@ class SwimCore:
             return
         if datagram.sender.node_id != event.target:
             return
-        sender = self._hear(datagram.sender, self._store.member(event.target), now_s)
+        sender = self._record_contact(datagram.sender, self._store.member(event.target), now_s)
         if sender is None or not isinstance(datagram.message, Ack):
             return
         self._probing.on_ack(datagram.message, sender, now_s, is_streamed=True)
@@ -540,7 +542,7 @@ class SwimCore:
         self._is_leaving = True
 
     def _on_remove(self, command: Remove, now_s: float) -> None:
-        """Remove members for good, by a rumour of the last life there can be."""
+        """Remove members permanently, with a LEFT rumour at the highest possible boot number."""
         for node_id in command.node_ids[:REMOVED_MAX]:
             rumour = Rumour(node_id, LIFE_MAX, 0, MemberState.LEFT)
             if node_id != self._identity.node_id:
@@ -552,14 +554,14 @@ class SwimCore:
         if isinstance(written, FactRefused):
             self._out.add(written)
         elif written is not None:
-            self._spread(written)
+            self._broadcast(written)
             for fact in self._own_facts.publish_refused(now_s):
-                self._spread(fact)
+                self._broadcast(fact)
 
     # ---- facts
 
-    def _spread(self, fact: Fact) -> None:
-        """Queue a fact as news, unless it is large: then digests replicate it."""
+    def _broadcast(self, fact: Fact) -> None:
+        """Queue a fact for broadcast, unless it is large: then anti-entropy replicates it."""
         pieces = pieces_of(fact)
         if len(pieces) <= SPREAD_PIECES_MAX:
             for index, piece in enumerate(pieces):
@@ -578,11 +580,11 @@ class SwimCore:
         if fact.key.node_id == self._identity.node_id:
             defence = self._own_facts.defend(fact, now_s)
             if defence is not None:
-                self._spread(defence)
+                self._broadcast(defence)
         elif self._store.merge(fact, now_s) is Merge.TAKEN:
-            self._spread(fact)
+            self._broadcast(fact)
 
-    # ---- inside
+    # ---- internals
 
     def _is_cut_off(self) -> bool:
         """Return whether this node cannot reach most of those that it knew."""

@@ -1,1 +1,1 @@
-"""Gossip's sockets, timers and thread."""
+"""Runs the gossip core with real sockets and timers on a dedicated thread."""

@@ -1,4 +1,4 @@
-"""Drives a gossip core with sockets, streams and timers, on an asyncio event loop of its own.
+"""Connects the sans-IO gossip core to UDP, TCP and timers on a dedicated asyncio loop.
 
 It reads the UDP socket until it is empty whenever it becomes readable, at a third of the cost of a
 datagram transport; encrypts and decrypts everything (`sealing`); makes and answers the connections
@@ -55,13 +55,13 @@ ACCEPT_PAUSE_S: Final = 1.0  # after the kernel has refused to hand over a conne
 PEERS_MAX: Final = 4_096  # whose keys are remembered; beyond it the longest silent one is forgotten
 REQUEST_S: Final = 5.0  # a peer's request and its answer take at most this long
 TICK_S: Final = BEAT_S
-CLOCK_TICKS: Final = 600  # between two looks at the machine's clock, which may be set
-LATE_S: Final = 0.04  # lateness below this is the kernel's business
+CLOCK_TICKS: Final = 600  # between reads of the wall clock, which may be stepped
+LATE_S: Final = 0.04  # less lag than this is normal scheduling jitter
 
 
 @dataclass(slots=True)
 class Traffic:
-    """What went through, since the start.
+    """Traffic counters since the start.
 
     Attributes:
         sent: Datagrams.
@@ -84,7 +84,7 @@ class Traffic:
     late_s: float = 0.0
 
     def counted(self) -> dict[str, int]:
-        """Return what was counted, by name; for metrics."""
+        """Return the counters by name; for metrics."""
         return {
             "datagrams_sent": self.sent,
             "datagram_bytes_sent": self.sent_bytes,
@@ -102,7 +102,7 @@ class Traffic:
 
 
 class Driver:
-    """Drives one core until `close`. Effects that are news go to `tell`, in order."""
+    """Drives one core until `close`, and passes its notification effects to `tell`, in order."""
 
     def __init__(
         self,
@@ -125,7 +125,7 @@ class Driver:
         self.traffic = Traffic()
         self._core = core
         self._socket = bound
-        self._tell = tell
+        self._notify = tell
         self._sealer = sealer
         self._clock = clock or SystemClock()
         self._loop = asyncio.get_running_loop()
@@ -140,7 +140,7 @@ class Driver:
         self._tick: asyncio.TimerHandle | None = None
         self._loop.add_reader(bound, self._drain)
         self._start_accepting()
-        self._carry_out(core.start(self._loop.time()))
+        self._apply_effects(core.start(self._loop.time()))
         self._ticks = 0
         self._read_clock()
         self._arm_tick()
@@ -148,10 +148,10 @@ class Driver:
     def handle(self, event: Event) -> None:
         """Give the core an event and carry out what it asks for."""
         if not self._is_closed:
-            self._carry_out(self._core.handle(event, self._loop.time()))
+            self._apply_effects(self._core.handle(event, self._loop.time()))
 
     async def close(self) -> None:
-        """Stop, without a word to anybody (`Leave` is a command of its own). Twice is once."""
+        """Stop without notifying peers (`Leave` does that). Idempotent."""
         if self._is_closed:
             return
         self._is_closed = True
@@ -185,7 +185,7 @@ class Driver:
                 self._note_key(peer, opened)
                 self.handle(DatagramReceived(peer, opened.plain))
 
-    def _carry_out(self, effects: list[Effect]) -> None:
+    def _apply_effects(self, effects: list[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, SendDatagram):
                 self._send(effect)
@@ -201,7 +201,7 @@ class Driver:
             elif isinstance(effect, AnswerStream):
                 self._answers[effect.stream_id] = effect.data
             else:
-                self._tell(effect)
+                self._notify(effect)
 
     def _send(self, effect: SendDatagram) -> None:
         data = self._seal(effect.data, self._peer_keys.get(effect.to))
@@ -279,19 +279,21 @@ class Driver:
             self._accepted += 1
             self.traffic.accepted += 1
             peer = Address(source[0], source[1])
-            task = self._spawn(self._answer(-self.traffic.accepted, peer, connection))
-            task.add_done_callback(functools.partial(self._on_answered, connection))
+            task = self._spawn(self._serve_request(-self.traffic.accepted, peer, connection))
+            task.add_done_callback(functools.partial(self._on_request_done, connection))
 
     def _start_accepting(self) -> None:
         if not self._is_closed:
             self._loop.add_reader(self._listening, self._accept)
 
-    def _on_answered(self, connection: socket.socket, _: asyncio.Task[None]) -> None:
+    def _on_request_done(self, connection: socket.socket, _: asyncio.Task[None]) -> None:
         """End a peer's connection: also that of a task which was cancelled before it began."""
         self._accepted -= 1
         connection.close()
 
-    async def _answer(self, stream_id: int, peer: Address, connection: socket.socket) -> None:
+    async def _serve_request(
+        self, stream_id: int, peer: Address, connection: socket.socket
+    ) -> None:
         connection.setblocking(False)
         try:
             async with asyncio.timeout(REQUEST_S):
@@ -306,7 +308,7 @@ class Driver:
         except (OSError, TimeoutError):
             pass  # the peer went away: it will ask again
 
-    # ---- seals
+    # ---- encryption
 
     def _seal(self, plain: bytes, key_id: int | None) -> bytes:
         if self._sealer is None:
@@ -323,7 +325,7 @@ class Driver:
         return opened
 
     def _note_key(self, peer: Address, opened: Opened) -> None:
-        """Remember which key a peer seals with: that one it opens for certain."""
+        """Remember a peer's primary key, which it can certainly decrypt with."""
         while peer not in self._peer_keys and len(self._peer_keys) >= PEERS_MAX:
             self._peer_keys.popitem(last=False)
         self._peer_keys[peer] = opened.primary

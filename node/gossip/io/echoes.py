@@ -1,4 +1,4 @@
-"""Sends ICMP echo requests to one machine at a time: the `EchoPort` of `members.pulse`."""
+"""Sends ICMP echo requests to one host at a time, for early failure detection in gossip."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ _PACKET_BYTES_MAX: Final = 68  # the longest IP header, and that of ICMP
 
 
 class Echoes:
-    """A raw socket. Where there can be none (not root, IPv6), nobody ever answers."""
+    """A raw ICMP socket. If none can be opened (not root, IPv6), no reply is ever reported."""
 
     def __init__(self, own_host: str) -> None:
         """Send from the address at which this node gossips."""
         self._identifier = int.from_bytes(os.urandom(2))
         self._request = echo_request(self._identifier, 0)  # a late reply counts as well
         self._connected = ""
-        self._socket = _opened(own_host)
+        self._socket = _open_socket(own_host)
 
     def ask(self, host: str) -> None:
         """Send a request."""
@@ -46,8 +46,8 @@ class Echoes:
         is_heard = False
         with contextlib.suppress(OSError):  # empty, or an ICMP error about an earlier request
             for _ in range(REPLIES_MAX):
-                who, _ = echo_reply(self._socket.recv(_PACKET_BYTES_MAX), self._identifier)
-                is_heard |= who == host
+                source, _ = echo_reply(self._socket.recv(_PACKET_BYTES_MAX), self._identifier)
+                is_heard |= source == host
         return is_heard
 
     def close(self) -> None:
@@ -56,12 +56,14 @@ class Echoes:
             self._socket.close()
 
 
-def _opened(own_host: str) -> socket.socket | None:
+def _open_socket(own_host: str) -> socket.socket | None:
     with contextlib.suppress(OSError), contextlib.ExitStack() as unless_ready:
         kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
-        made = unless_ready.enter_context(socket.socket(socket.AF_INET, kind, socket.IPPROTO_ICMP))
-        made.setsockopt(_SOL_RAW, _ICMP_FILTER, _ONLY_REPLIES)
-        made.bind((own_host, 0))
+        raw_socket = unless_ready.enter_context(
+            socket.socket(socket.AF_INET, kind, socket.IPPROTO_ICMP)
+        )
+        raw_socket.setsockopt(_SOL_RAW, _ICMP_FILTER, _ONLY_REPLIES)
+        raw_socket.bind((own_host, 0))
         unless_ready.pop_all()
-        return made
+        return raw_socket
     return None

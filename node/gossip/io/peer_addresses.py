@@ -1,4 +1,4 @@
-"""Keeps the addresses of peers in a file, to join by them after a restart.
+"""Saves gossip peers' addresses to a file, for use as seeds after a restart.
 
 It is a hint, not state: a file that is missing, damaged or of another cluster counts as empty.
 """
@@ -26,10 +26,10 @@ def read_addresses(path: Path, cluster_id: ClusterId) -> tuple[Address, ...]:
     """Return the addresses that a file holds; none when it is not of this cluster, or unusable."""
     try:
         with path.open("rb") as stream:
-            held = json.loads(stream.read(FILE_BYTES_MAX + 1))
-        if held["cluster_id"] != cluster_id:
+            saved = json.loads(stream.read(FILE_BYTES_MAX + 1))
+        if saved["cluster_id"] != cluster_id:
             return ()
-        pairs = [(host, port) for host, port in held["members"]]
+        pairs = [(host, port) for host, port in saved["members"]]
     except (OSError, ValueError, KeyError, TypeError):
         return ()
     return tuple(
@@ -47,9 +47,9 @@ def write_addresses(path: Path, cluster_id: ClusterId, addresses: Iterable[Addre
     """
     members = [[address.host, address.port] for address in list(addresses)[:ADDRESSES_MAX]]
     text = json.dumps({"cluster_id": cluster_id, "members": members})
-    beside = path.with_name(path.name + ".new")
+    temporary = path.with_name(path.name + ".new")
     try:
-        beside.write_text(text)
-        os.replace(beside, path)
+        temporary.write_text(text)
+        os.replace(temporary, path)
     except OSError as error:
         raise Unavailable(f"cannot write {path}: {error.strerror}") from error

@@ -1,4 +1,4 @@
-"""Runs gossip on a thread of its own: the `Discovery` of `dray.node.interfaces`.
+"""Runs gossip on a dedicated thread and implements `Discovery` of `dray.node.interfaces`.
 
 Gossip must answer within a tenth of a second whatever the daemon's event loop does, so it has a
 thread and a loop to itself. Only immutable values cross over: commands go in by
@@ -76,7 +76,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class GossipConfig:
-    """How gossip of one daemon's life is set up.
+    """The gossip configuration for one daemon boot.
 
     Attributes:
         identity: Who the node is; its address is bound by UDP and TCP.
@@ -90,8 +90,8 @@ class GossipConfig:
 
 
 @dataclass(frozen=True, slots=True)
-class _Findings:
-    """Evidence and faults as they were at one time."""
+class _Snapshot:
+    """A snapshot of probe results, faults and counters."""
 
     at_s: float = 0.0
     evidence: tuple[WitnessEvidence, ...] = ()
@@ -100,7 +100,7 @@ class _Findings:
 
 
 class GossipService:
-    """One node's gossip. Make it once a life: a second one would seal with used numbers."""
+    """One node's gossip. Create one per daemon boot: a second would reuse nonce counters."""
 
     def __init__(
         self,
@@ -129,16 +129,16 @@ class GossipService:
         view: FactView = FactStore().view()
         self._view = self._announced = view
         self._carryover = Carryover(view)
-        self._findings = _Findings()
+        self._findings = _Snapshot()
         self._evidence_number = 0
         self._late_s: deque[float] = deque(maxlen=LATENESS_KEPT)
         self._published: dict[str, bytes] = {}
         self._seeds: tuple[Address, ...] = ()
         self._removed: tuple[NodeId, ...] = ()
         self._changed = asyncio.Event()
-        self._is_told = False
+        self._is_notified = False
         self._has_keys = asyncio.Event()
-        self._home: asyncio.AbstractEventLoop | None = None
+        self._daemon_loop: asyncio.AbstractEventLoop | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._driver: Driver | None = None
         self._core: Core | None = None
@@ -163,16 +163,18 @@ class GossipService:
         return self._announced
 
     def evidence(self) -> tuple[WitnessEvidence, ...]:
-        """Return what this node's own probes found, with the ages of now."""
+        """Return this node's own probe results, with their ages updated to now."""
         findings = self._findings
         older_s = max(0.0, time.monotonic() - findings.at_s)
         return tuple(
             dataclasses.replace(
-                one,
-                since_s=one.since_s + older_s,
-                last_contact_s=None if one.last_contact_s is None else one.last_contact_s + older_s,
+                report,
+                since_s=report.since_s + older_s,
+                last_contact_s=None
+                if report.last_contact_s is None
+                else report.last_contact_s + older_s,
             )
-            for one in findings.evidence
+            for report in findings.evidence
         )
 
     async def wait_evidence(self, after: int) -> int:
@@ -186,11 +188,11 @@ class GossipService:
         return self._findings.faults
 
     def counted(self) -> dict[str, int]:
-        """Return what was counted since gossip last started, by name; for metrics."""
+        """Return the counters since gossip last started, by name; for metrics."""
         return self._findings.counted
 
     def lateness_s(self) -> float:
-        """Return how late gossip's loop ran at worst in the last minute."""
+        """Return the worst lag of the gossip loop in the last minute."""
         return max(self.latenesses_s(), default=0.0)
 
     def latenesses_s(self) -> tuple[float, ...]:
@@ -204,7 +206,7 @@ class GossipService:
     # ---- Discovery: commands
 
     def publish_service(self, service: ServiceKey, facts: ServiceFacts | None) -> None:
-        """Publish what this node runs of a service; None: nothing any more.
+        """Publish this node's endpoints of a service; None withdraws them.
 
         What cannot be packed (too many endpoints) is logged, and the earlier value stands.
         """
@@ -246,40 +248,40 @@ class GossipService:
         self._command(Join(self._seeds))
 
     def remove(self, node_ids: Iterable[NodeId]) -> None:
-        """Forget nodes that an operator removed for good; no life of them comes back."""
+        """Forget nodes that an operator removed permanently; they cannot rejoin."""
         node_ids = tuple(node_ids)
         self._removed = (*self._removed, *node_ids)[-COMMANDS_MAX:]
         self._command(Remove(node_ids))
 
     async def withdrawn(self, service: ServiceKey) -> None:
-        """Return when what was published of a service has had time to spread, in at most 1 s."""
-        await self._spread(service_fact_name(service))
+        """Wait at most 1 s for the last change to a service's fact to be broadcast."""
+        await self._wait_for_broadcast(service_fact_name(service))
 
     async def leave(self) -> None:
         """Tell the peers that this node leaves, wait until they were told, and stop."""
         if self._loop is None:
             return
         self._command(Leave())
-        await self._spread("")
+        await self._wait_for_broadcast("")
         if self._loop is not None and self._stop is not None:
             self._loop.call_soon_threadsafe(self._stop.set)
 
     # ---- running
 
     async def run(self) -> None:
-        """Gossip until `leave`, or until cancelled (then without a word to anybody).
+        """Gossip until `leave`, or until cancelled, in which case peers are not notified.
 
         Raises:
             DrayError: The address cannot be bound; retryable.
             InternalError: A bug in the gossip thread; a new run starts from what was published.
         """
-        self._home = asyncio.get_running_loop()
+        self._daemon_loop = asyncio.get_running_loop()
         if not sockets.is_loopback(self._config.identity.address.host):
             await self._has_keys.wait()
         self._failure = None
         stop = self._stop = asyncio.Event()
         pool = ThreadPoolExecutor(1, "gossip")
-        ended = self._home.run_in_executor(pool, self._main, stop)
+        ended = self._daemon_loop.run_in_executor(pool, self._main, stop)
         pool.shutdown(wait=False)  # it takes no further work, and its thread ends with this one
         try:
             await asyncio.shield(ended)
@@ -307,7 +309,7 @@ class GossipService:
         self._carryover = Carryover(self._core.view())
         bound = sockets.bind(config.identity.address, is_sealed=self._sealer is not None)
         try:
-            self._driver = Driver(self._core, bound, self._tell, self._sealer)
+            self._driver = Driver(self._core, bound, self._on_effect, self._sealer)
         except DrayError:
             bound.close()
             raise
@@ -330,11 +332,11 @@ class GossipService:
             raise self._failure
 
     async def _refresh(self) -> None:
-        """Hand over what has aged, and save the others' addresses now and then."""
+        """Periodically publish fresh snapshots to the daemon's loop and save peer addresses."""
         saved: tuple[Address, ...] = ()
         save_at_s = 0.0
         while True:
-            self._hand_over()
+            self._publish_snapshot()
             self._late_s.append(self.traffic.take_late_s())
             await asyncio.sleep(REFRESH_S)
             if self._config.addresses_path is not None and time.monotonic() >= save_at_s:
@@ -365,10 +367,10 @@ class GossipService:
 
     # ---- in the gossip thread
 
-    def _tell(self, effect: Effect) -> None:
+    def _on_effect(self, effect: Effect) -> None:
         """Take news from the core."""
         if isinstance(effect, ViewChanged | EvidenceChanged):
-            self._hand_over(effect)
+            self._publish_snapshot(effect)
         elif isinstance(effect, FactRefused):
             self._log.error("fact not published", field=effect.name, reason=effect.reason)
         elif isinstance(effect, MemberChanged):
@@ -381,10 +383,10 @@ class GossipService:
                 reason=f"{before} -> {effect.after.state.name}",
             )
 
-    def _hand_over(self, effect: ViewChanged | EvidenceChanged | None = None) -> None:
+    def _publish_snapshot(self, effect: ViewChanged | EvidenceChanged | None = None) -> None:
         """Put new values where the daemon's loop reads them, and wake who waits for them."""
         assert self._core is not None, "only a core has news"
-        assert self._home is not None, "it runs, so somebody runs it"
+        assert self._daemon_loop is not None, "it runs, so somebody runs it"
         stored, now_s = self._core.view(), time.monotonic()
         if isinstance(effect, ViewChanged):
             self._carryover.follow(stored, effect.keys, now_s)
@@ -393,7 +395,7 @@ class GossipService:
         if has_expired or isinstance(effect, ViewChanged):
             self._announced = self._view
         if not isinstance(effect, ViewChanged):
-            self._findings = _Findings(
+            self._findings = _Snapshot(
                 now_s,
                 self._core.evidence(now_s),
                 self._core.faults(now_s),
@@ -401,9 +403,9 @@ class GossipService:
             )
         if isinstance(effect, EvidenceChanged):
             self._evidence_number += 1
-        if (has_expired or effect is not None) and not self._is_told:
-            self._is_told = True
-            self._home.call_soon_threadsafe(self._wake)
+        if (has_expired or effect is not None) and not self._is_notified:
+            self._is_notified = True
+            self._daemon_loop.call_soon_threadsafe(self._wake)
 
     def _on_bug(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
         """Take a callback's exception: the run ends, and the supervisor starts another."""
@@ -417,7 +419,7 @@ class GossipService:
     # ---- inside, in the daemon's loop
 
     def _wake(self) -> None:
-        self._is_told = False
+        self._is_notified = False
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
@@ -431,7 +433,7 @@ class GossipService:
         if self._driver is not None:
             self._driver.handle(event)
 
-    async def _spread(self, name: str) -> None:
+    async def _wait_for_broadcast(self, name: str) -> None:
         end_s = time.monotonic() + SPREAD_S
         while self._loop is not None and time.monotonic() < end_s:
             if not await self._asked(lambda core: core.is_spreading(name)):

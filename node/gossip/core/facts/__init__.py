@@ -1,1 +1,1 @@
-"""What nodes publish about themselves, and how it spreads and merges."""
+"""Replicates facts: the versioned key-value pairs that each node publishes through gossip."""

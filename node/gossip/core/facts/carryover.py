@@ -1,12 +1,12 @@
-"""Keeps the facts of a restarted daemon readable until its new life has replaced them. Pure.
+"""Keeps a restarted daemon's gossiped facts (such as endpoints) until it republishes them.
 
-The store deletes a node's facts with the first word of a newer life, and that word travels ahead
-of the new facts. Readers would take the gap for the end of the node's containers: they would reset
-connections, drop names and remove the route to its subnet. So the views that readers get still have
-the old facts, each until its successor arrives, for at most `CARRY_S`. Their endpoints keep the
-standing that they had: a daemon that is back proves nothing about its containers.
+The store deletes a node's facts on the first message with a newer boot number (`life`), and that
+message arrives before the new facts. Readers would conclude that the node's containers are gone:
+they would reset connections, drop DNS names and remove the route to its subnet. So views keep each
+old fact until its replacement arrives, for at most `CARRY_S`. Its endpoints keep their previous
+state, because a restarted daemon proves nothing about its containers.
 
-Nothing here is gossiped, and no digest includes it.
+The module is pure. Retained facts are not gossiped and are not part of any digest.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ CARRY_S: Final = 10.0  # facts take 6 s at worst to spread under heavy packet lo
 
 
 @dataclass(frozen=True, slots=True)
-class _Carried:
-    """A fact of an earlier life, the member as it was then, and the expiry (monotonic)."""
+class _RetainedFact:
+    """A fact from an earlier boot, the member's state at that time, and the monotonic expiry."""
 
     fact: Fact
     member: Member
@@ -47,19 +47,19 @@ _ByService = Mapping[ServiceKey, list[tuple[Member, ServiceFacts]]]
 
 
 class Carryover:
-    """Turns the successive views of a store into the views that readers get."""
+    """Adds the retained facts of restarted daemons to each successive view of a store."""
 
     def __init__(self, first: FactView) -> None:
         """Start from a view, with nothing carried over."""
         self._last = first
-        self._facts: dict[FactKey, _Carried] = {}  # replaced, never changed: views share it
+        self._facts: dict[FactKey, _RetainedFact] = {}  # replaced, never changed: views share it
         self._services: _ByService = {}
         self._expiries = 0
         self._expired_at = 0
         self._carried_at = 0
 
     def follow(self, view: FactView, changed: Iterable[FactKey], now_s: float) -> None:
-        """Take the store's next view, and the keys of the facts that changed with it."""
+        """Process the store's next view, given the keys of the facts that changed in it."""
         last, self._last = self._last, view
         facts = {key: old for key, old in self._facts.items() if view.fact(key) is None}
         for key in changed:
@@ -68,17 +68,17 @@ class Carryover:
             if old is None or before is None or after is None or view.fact(key) is not None:
                 continue
             if after.life > old.version.life:
-                facts[key] = _Carried(old, before, now_s + CARRY_S)
+                facts[key] = _RetainedFact(old, before, now_s + CARRY_S)
         if facts or self._facts:
             self._carried_at = view.sequence + self._expiries
-            self._keep(facts)
+            self._set_retained(facts)
 
     def expire(self, view: FactView, now_s: float) -> bool:
         """Drop the facts that no successor has replaced in time; return whether there were any."""
         kept = {key: old for key, old in self._facts.items() if now_s < old.expires_s}
         if len(kept) == len(self._facts):
             return False
-        self._keep(kept)
+        self._set_retained(kept)
         self._expiries += 1
         self._expired_at = view.sequence + self._expiries
         return True
@@ -90,7 +90,7 @@ class Carryover:
         numbers = (self._expiries, self._expired_at, self._carried_at)
         return _View(view, self._facts, self._services, *numbers)
 
-    def _keep(self, facts: dict[FactKey, _Carried]) -> None:
+    def _set_retained(self, facts: dict[FactKey, _RetainedFact]) -> None:
         if facts == self._facts:
             return
         services: dict[ServiceKey, list[tuple[Member, ServiceFacts]]] = {}
@@ -118,7 +118,7 @@ class _View:
     """
 
     _store: FactView
-    _facts: Mapping[FactKey, _Carried]
+    _facts: Mapping[FactKey, _RetainedFact]
     _services: _ByService
     _expiries: int
     _expired_at: int

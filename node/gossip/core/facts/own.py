@@ -1,8 +1,7 @@
-"""Publishes this node's own facts, within their limits.
+"""Publishes this node's own gossip facts, assigning versions and enforcing size limits.
 
-Only a node writes its own facts, so it numbers them itself: one counter for all writes of a life.
-A deleted fact that turns up again somewhere, after its tombstone was forgotten, is deleted again as
-soon as its owner receives it.
+Only a node writes its own facts, so one counter per daemon boot versions all writes. If a deleted
+fact reappears after its tombstone expired, its owner deletes it again on receiving it.
 """
 
 from __future__ import annotations
@@ -21,14 +20,14 @@ VERSION_MAX: Final = 2**63 - 1
 
 
 class OwnFacts:
-    """The writer of one node's facts, in one life."""
+    """The writer of one node's facts during one daemon boot."""
 
     def __init__(self, store: FactStore, node_id: NodeId, life: int) -> None:
         self._store = store
         self._node_id = node_id
         self._life = life
         self._version = 0
-        self._refused: dict[str, PublishFact] = {}  # there may be room for them later
+        self._refused: dict[str, PublishFact] = {}  # they may fit later
 
     def key(self, name: str) -> FactKey:
         """Return the key of this node's fact of that name."""
@@ -48,9 +47,9 @@ class OwnFacts:
         return written
 
     def publish_refused(self, now_s: float) -> list[Fact]:
-        """Write what was refused earlier and fits now; return it to be sent."""
-        found = [self.publish(command, now_s) for command in tuple(self._refused.values())]
-        return [each for each in found if isinstance(each, Fact)]
+        """Retry refused publications; return the facts that now fit, to be sent."""
+        results = [self.publish(command, now_s) for command in tuple(self._refused.values())]
+        return [result for result in results if isinstance(result, Fact)]
 
     def _publish(self, command: PublishFact, now_s: float) -> Fact | FactRefused | None:
         known = self._store.facts_of(self._node_id)
@@ -59,16 +58,16 @@ class OwnFacts:
         if old_value == command.value:
             return None
         old_bytes = fact_bytes(command.name, old_value) if old_value is not None else 0
-        reason = _refusal(command, known.size_bytes - old_bytes)
+        reason = _check_limits(command, known.size_bytes - old_bytes)
         if reason:
             return FactRefused(command.name, reason)
         return self._write(command.name, command.value, self._version + 1, now_s)
 
     def defend(self, fact: Fact, now_s: float) -> Fact | None:
-        """Contradict a fact of this node that is newer than its own, by a still newer one."""
+        """Override a received newer version of one of this node's facts with a still newer one."""
         version = fact.version
         if version.life != self._life or version.version >= VERSION_MAX:
-            return None  # written by another daemon with this id, or a lie: cannot be outranked
+            return None  # from another daemon with this id, or forged: cannot be outranked
         old = self._store.facts_of(self._node_id).facts.get(fact.key.name)
         value = old.value if old is not None else None
         return self._write(fact.key.name, value, max(self._version, version.version) + 1, now_s)
@@ -81,8 +80,8 @@ class OwnFacts:
         return fact
 
 
-def _refusal(command: PublishFact, others_bytes: int) -> str:
-    """Return which limit a publication would break, or an empty text."""
+def _check_limits(command: PublishFact, others_bytes: int) -> str:
+    """Return the limit that a publication would exceed, or an empty string."""
     name_bytes = len(command.name.encode())
     if not 0 < name_bytes <= FACT_NAME_BYTES_MAX:
         return f"its name has {name_bytes} bytes, allowed are 1 to {FACT_NAME_BYTES_MAX}"

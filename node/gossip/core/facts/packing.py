@@ -1,4 +1,4 @@
-"""The binary format of a service's facts: what one node publishes about it.
+"""Encodes and decodes the gossip fact in which a node publishes its endpoints of a service.
 
 One fact for each node and service: its name is "service:" project "/" service, its value a
 `ServiceFacts`. Endpoints that share ports, networks, aliases and epoch (mostly those of one service
@@ -64,21 +64,21 @@ NETWORKS_MAX: Final = 64
 ALIASES_MAX: Final = 256
 NAME_BYTES_MAX: Final = 255
 
-_FORM: Final = 1
+_FORMAT_VERSION: Final = 1
 _PREFIX: Final = "service:"
 _PROTOCOLS: Final = ("tcp", "udp", "sctp")
 _PUBLISHED_PROTOCOLS: Final = {protocol.value: protocol for protocol in PortProtocol}
-_TAKES_OVER: Final = 0x80  # beside the mode of a published port
+_TAKES_OVER_FLAG: Final = 0x80  # beside the mode of a published port
 _MODES: Final = {mode.value: mode for mode in PublishMode}
 _HEALTHS: Final = {health.value: health for health in Health}
-_AFFINITY_MARK: Final = 0x01
-_STATIC_MARK: Final = 0x02
-_SHARES_MARK: Final = 0x04  # older releases cannot read it: the leader begins no canary update
-_HEALTH_MARKS: Final = 0x07
-_DRAINING_MARK: Final = 0x08
-_ADDRESS_MARK: Final = 0x10
-_ADDRESS6_MARK: Final = 0x20
-_MARKS: Final = _HEALTH_MARKS | _DRAINING_MARK | _ADDRESS_MARK | _ADDRESS6_MARK
+_AFFINITY_FLAG: Final = 0x01
+_STATIC_FLAG: Final = 0x02
+_SHARES_FLAG: Final = 0x04  # older releases cannot read it: the leader begins no canary update
+_HEALTH_MASK: Final = 0x07
+_DRAINING_FLAG: Final = 0x08
+_ADDRESS_FLAG: Final = 0x10
+_ADDRESS6_FLAG: Final = 0x20
+_ENDPOINT_FLAGS: Final = _HEALTH_MASK | _DRAINING_FLAG | _ADDRESS_FLAG | _ADDRESS6_FLAG
 _ENDPOINT: Final = struct.Struct(">I16sB")
 _U32_MAX: Final = 2**32 - 1
 _U63_MAX: Final = 2**63 - 1
@@ -122,15 +122,15 @@ def pack_service(facts: ServiceFacts) -> bytes | Malformed:
     writer = Writer()
     has_shares = any(endpoint.share is not None for endpoint in facts.endpoints)
     try:
-        writer.fixed(_FORM, 1)
+        writer.fixed(_FORMAT_VERSION, 1)
         writer.uvarint(facts.service_revision)
-        marks = _AFFINITY_MARK if facts.affinity else 0
-        marks |= _SHARES_MARK if has_shares else 0
-        writer.fixed(marks | (_STATIC_MARK if facts.static else 0), 1)
+        marks = _AFFINITY_FLAG if facts.affinity else 0
+        marks |= _SHARES_FLAG if has_shares else 0
+        writer.fixed(marks | (_STATIC_FLAG if facts.static else 0), 1)
         writer.address(facts.vip)
         if facts.static:
             _write_static(writer, facts.static)
-        _count(writer, len(facts.published), PUBLISHED_MAX)
+        _write_count(writer, len(facts.published), PUBLISHED_MAX)
         for port in facts.published:
             _write_published(writer, port)
         writer.uvarint(len(groups))
@@ -154,7 +154,7 @@ def pack_service(facts: ServiceFacts) -> bytes | Malformed:
 
 
 def unpack_service(service: ServiceKey, value: bytes) -> ServiceFacts | Malformed:
-    """Return what a fact of `service` holds; its endpoints by (slot, task id).
+    """Decode the fact of `service`; its endpoints are sorted by (slot, task id).
 
     Never raises, and never builds more than the limits allow.
     """
@@ -168,18 +168,18 @@ def unpack_service(service: ServiceKey, value: bytes) -> ServiceFacts | Malforme
 
 def _unpack(service: ServiceKey, reader: Reader) -> ServiceFacts:
     form = reader.fixed(1)
-    if form != _FORM:
+    if form != _FORMAT_VERSION:
         raise WireError(f"there is no form {form} of a service's facts")
     revision = ServiceRevision(reader.uvarint(_U63_MAX))
     marks = reader.fixed(1)
-    if marks & ~(_AFFINITY_MARK | _STATIC_MARK | _SHARES_MARK):
+    if marks & ~(_AFFINITY_FLAG | _STATIC_FLAG | _SHARES_FLAG):
         raise WireError(f"there are no marks {marks:#x}")
     vip = reader.address()
-    static = _read_static(reader) if marks & _STATIC_MARK else ()
+    static = _read_static(reader) if marks & _STATIC_FLAG else ()
     published = tuple(_read_published(reader) for _ in range(reader.uvarint(PUBLISHED_MAX)))
     endpoints: list[Endpoint] = []
     last_head = b""
-    has_shares = bool(marks & _SHARES_MARK)
+    has_shares = bool(marks & _SHARES_FLAG)
     for _ in range(reader.uvarint(ENDPOINTS_PER_FACT_MAX)):
         start = reader.at
         shared = _unpack_shared(reader, has_shares=has_shares)
@@ -194,12 +194,12 @@ def _unpack(service: ServiceKey, reader: Reader) -> ServiceFacts:
     if has_shares and all(endpoint.share is None for endpoint in endpoints):
         raise WireError("marked as having shares, and has none")
     endpoints.sort(key=lambda endpoint: (endpoint.slot.slot, endpoint.task_id))
-    is_affine = bool(marks & _AFFINITY_MARK)
+    is_affine = bool(marks & _AFFINITY_FLAG)
     return ServiceFacts(revision, vip, published, is_affine, tuple(endpoints), static)
 
 
 def _write_static(writer: Writer, static: tuple[tuple[str, str], ...]) -> None:
-    _count(writer, len(static), NETWORKS_MAX)
+    _write_count(writer, len(static), NETWORKS_MAX)
     for network, address in sorted(static):
         writer.text(network, NAME_BYTES_MAX)
         packed = address_bytes(address)
@@ -210,10 +210,10 @@ def _write_static(writer: Writer, static: tuple[tuple[str, str], ...]) -> None:
 
 def _read_static(reader: Reader) -> tuple[tuple[str, str], ...]:
     count = reader.uvarint(NETWORKS_MAX)
-    found = [(reader.text(NAME_BYTES_MAX), address_text(reader.raw(4))) for _ in range(count)]
-    if not found or found != sorted(set(found)):
+    addresses = [(reader.text(NAME_BYTES_MAX), address_text(reader.raw(4))) for _ in range(count)]
+    if not addresses or addresses != sorted(set(addresses)):
         raise WireError("static addresses out of order")
-    return tuple(found)
+    return tuple(addresses)
 
 
 def _write_published(writer: Writer, port: PublishedPort) -> None:
@@ -221,7 +221,7 @@ def _write_published(writer: Writer, port: PublishedPort) -> None:
     writer.fixed(port.published, 2)
     writer.fixed(port.published_end, 2)
     writer.fixed(port.protocol.value, 1)
-    writer.fixed(port.mode.value | (_TAKES_OVER if port.takes_over else 0), 1)
+    writer.fixed(port.mode.value | (_TAKES_OVER_FLAG if port.takes_over else 0), 1)
     writer.text(port.host_ip, NAME_BYTES_MAX)
     writer.text(port.name, NAME_BYTES_MAX)
     writer.text(port.app_protocol, NAME_BYTES_MAX)
@@ -230,7 +230,7 @@ def _write_published(writer: Writer, port: PublishedPort) -> None:
 def _read_published(reader: Reader) -> PublishedPort:
     target, published, end = reader.fixed(2), reader.fixed(2), reader.fixed(2)
     protocol, marked = reader.fixed(1), reader.fixed(1)
-    mode = marked & ~_TAKES_OVER
+    mode = marked & ~_TAKES_OVER_FLAG
     if protocol not in _PUBLISHED_PROTOCOLS or mode not in _MODES:
         raise WireError(f"there is no protocol {protocol} or mode {mode}")
     return PublishedPort(
@@ -242,7 +242,7 @@ def _read_published(reader: Reader) -> PublishedPort:
         reader.text(NAME_BYTES_MAX),
         reader.text(NAME_BYTES_MAX),
         reader.text(NAME_BYTES_MAX),
-        takes_over=bool(marked & _TAKES_OVER),
+        takes_over=bool(marked & _TAKES_OVER_FLAG),
     )
 
 
@@ -253,17 +253,17 @@ def _pack_shared(shared: _Group, *, has_shares: bool) -> bytes:
         if share is not None and not 0 <= share < _SHARE_MAX:
             raise WireError("a share beyond 100 %")
         writer.fixed(0 if share is None else share + 1, 1)
-    _count(writer, len(ports), PORTS_MAX)
+    _write_count(writer, len(ports), PORTS_MAX)
     for port in ports:
         if port.protocol not in _PROTOCOLS:
             raise WireError(f"there is no protocol {port.protocol!r}")
         writer.fixed(port.number, 2)
         writer.fixed(_PROTOCOLS.index(port.protocol), 1)
         writer.text(port.name, NAME_BYTES_MAX)
-    _count(writer, len(networks), NETWORKS_MAX)
+    _write_count(writer, len(networks), NETWORKS_MAX)
     for network in networks:
         writer.text(network, NAME_BYTES_MAX)
-    _count(writer, len(aliases), ALIASES_MAX)
+    _write_count(writer, len(aliases), ALIASES_MAX)
     for network, alias in aliases:
         writer.text(network, NAME_BYTES_MAX)
         writer.text(alias, NAME_BYTES_MAX)
@@ -293,9 +293,9 @@ def _pack_endpoint(endpoint: Endpoint) -> bytes:
         raise WireError("a slot beyond 32 bits")
     if ":" in endpoint.address or (endpoint.address6 and ":" not in endpoint.address6):
         raise WireError("an address of the wrong family")
-    marks = endpoint.health.value | (_DRAINING_MARK if endpoint.draining else 0)
+    marks = endpoint.health.value | (_DRAINING_FLAG if endpoint.draining else 0)
     address, address6 = address_bytes(endpoint.address), address_bytes(endpoint.address6)
-    marks |= (_ADDRESS_MARK if address else 0) | (_ADDRESS6_MARK if address6 else 0)
+    marks |= (_ADDRESS_FLAG if address else 0) | (_ADDRESS6_FLAG if address6 else 0)
     writer = Writer()
     writer.fixed(endpoint.slot.slot, 4)
     writer.id(endpoint.task_id)
@@ -303,7 +303,7 @@ def _pack_endpoint(endpoint: Endpoint) -> bytes:
     return writer.take() + address + address6
 
 
-def _count(writer: Writer, count: int, count_max: int) -> None:
+def _write_count(writer: Writer, count: int, count_max: int) -> None:
     if count > count_max:
         raise WireError(f"{count} where the limit is {count_max}")
     writer.uvarint(count)
@@ -320,38 +320,38 @@ def _unpack_port(reader: Reader) -> EndpointPort:
 def _unpack_endpoints(
     service: ServiceKey, reader: Reader, shared: _Group, endpoints_max: int
 ) -> list[Endpoint]:
-    """Return the endpoints of one group. The inner loop of a join: few calls an endpoint."""
+    """Decode the endpoints of one group. This is the hot loop of a join, so it makes few calls."""
     ports, networks, aliases, epoch, share = shared
     project, name = service.project, service.service
     count = reader.uvarint(endpoints_max)
     if count == 0:
         raise WireError("an empty group")
-    found: list[Endpoint] = []
+    endpoints: list[Endpoint] = []
     last = b""
     for _ in range(count):
         start = reader.at
         slot, task_id, marks = _ENDPOINT.unpack(reader.raw(_ENDPOINT.size))
-        if marks & ~_MARKS or marks & _HEALTH_MARKS not in _HEALTHS:
+        if marks & ~_ENDPOINT_FLAGS or marks & _HEALTH_MASK not in _HEALTHS:
             raise WireError(f"there are no marks {marks:#x}")
-        address = address_text(reader.raw(4)) if marks & _ADDRESS_MARK else ""
-        address6 = address_text(reader.raw(16)) if marks & _ADDRESS6_MARK else ""
+        address = address_text(reader.raw(4)) if marks & _ADDRESS_FLAG else ""
+        address6 = address_text(reader.raw(16)) if marks & _ADDRESS6_FLAG else ""
         packed = reader.since(start)
         if packed < last:
             raise WireError("endpoints out of order")
         last = packed
-        found.append(
+        endpoints.append(
             Endpoint(
                 SlotKey(project, name, slot),
                 TaskId(id_text(task_id)),
                 epoch,
                 address,
                 address6,
-                _HEALTHS[marks & _HEALTH_MARKS],
-                bool(marks & _DRAINING_MARK),
+                _HEALTHS[marks & _HEALTH_MASK],
+                bool(marks & _DRAINING_FLAG),
                 ports,
                 networks,
                 aliases,
                 share,
             )
         )
-    return found
+    return endpoints

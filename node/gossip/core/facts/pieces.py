@@ -1,4 +1,4 @@
-"""Splits facts that are too large for one datagram into pieces, and joins the pieces again."""
+"""Fragments gossip facts that are too large for one datagram, and reassembles them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ASSEMBLIES_MAX: Final = 64  # facts that are incomplete at one time; beyond it t
 
 
 def pieces_of(fact: Fact) -> list[bytes]:
-    """Return a fact as items of datagrams: one, or several when it is large."""
+    """Encode a fact as datagram items: one, or several fragments if it is large."""
     if fact.value is None:
         return [encode_piece(FactPiece(fact.key, fact.version, 0, 1, None))]
     starts = range(0, max(1, len(fact.value)), PIECE_BYTES_MAX)
@@ -33,7 +33,7 @@ def pieces_of(fact: Fact) -> list[bytes]:
 
 
 class Pieces:
-    """Facts of which some pieces have arrived."""
+    """The reassembly buffer for fragmented facts."""
 
     def __init__(self) -> None:
         self._parts: dict[FactKey, tuple[FactVersion, int, dict[int, bytes]]] = {}

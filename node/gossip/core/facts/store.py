@@ -1,20 +1,20 @@
-"""Members and facts as this node knows them, and the rules by which two versions of them merge.
+"""Stores this node's copy of the gossip state (members and facts) and merges updates into it.
 
-`FactStore` holds them and makes `View`s, the `FactView` that DNS, the network and the leader's
-reports read. A view never changes; views share what did not change between them.
+A fact is a versioned key-value pair that one node publishes. `FactStore` produces immutable
+`View`s, which DNS, the network and the reports to the leader read. Views share unchanged data.
 
-Rules for merging facts
-- Of two values of one fact the one with the greater (life, version) wins. Two different values of
-  one version (a correct node never writes them) are ordered by their bytes, so that all nodes
-  choose the same one.
-- A fact of a newer life deletes all facts of older lives of its node; one of an older life is
-  refused. So merging is commutative, associative and idempotent.
-- A deleted fact leaves a tombstone, which is dropped after a while. If a copy outlives it
-  somewhere, the fact's owner deletes it again as soon as it receives that copy (`own`).
-- Facts of nodes that are no members are refused; a member that is forgotten takes its facts along.
+Merge rules, where `life` is the boot number of the publishing daemon:
 
-Digests: each present member contributes a 64-bit hash of itself and of its facts (not of
-tombstones), combined by xor, so that each change updates them in constant time.
+- The value with the greater (life, version) wins. Different values with the same version, which a
+  correct node never writes, are ordered by their bytes, so all nodes choose the same one.
+- A fact from a newer boot deletes all of that node's facts from older boots; one from an older
+  boot is rejected. So merging is commutative, associative and idempotent.
+- A deleted fact leaves a tombstone, which expires. If a copy outlives the tombstone, the fact's
+  owner deletes it again on receiving that copy (`OwnFacts`).
+- Facts of non-members are rejected; forgetting a member deletes its facts.
+
+Digests: each present member contributes a 64-bit hash of itself and its facts (without tombstones).
+They are combined by xor, so each change updates a digest in constant time.
 """
 
 from __future__ import annotations
@@ -80,13 +80,13 @@ _GONE: Final = (MemberState.DEAD, MemberState.LEFT)
 
 
 class Merge(enum.Enum):
-    """What came of merging a fact."""
+    """The result of merging a fact."""
 
     TAKEN = 1
     KNOWN = 2
     """The same value, or a newer one, was known."""
     REFUSED = 3
-    """Beyond a limit, or of a node that is no member."""
+    """The fact exceeds a limit, or its node is not a member."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,11 +169,11 @@ class _Change:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """A `FactView`: what was known at one moment.
+    """An immutable snapshot of the store; implements `FactView`.
 
-    `_history` has the latest changes, oldest first; `_complete_from` is the sequence from which on
-    nothing is missing in it. `_found` caches endpoints: the name server and the balancer ask for
-    the same ones.
+    `_history` has the latest changes, oldest first, and is complete from the sequence
+    `_complete_from` on. `_found` caches endpoints, because the DNS server and the load balancer ask
+    for the same ones.
     """
 
     _sequence: int
@@ -207,7 +207,7 @@ class View:
         yield from sorted(self._services)
 
     def service(self, service: ServiceKey) -> ServiceFacts | None:
-        """Return what is known of a service as a whole, or None."""
+        """Return a service's facts merged over all nodes, or None."""
         published = self._services.get(service)
         if published is None:
             return None
@@ -219,7 +219,7 @@ class View:
             if best is None or rank > best_rank:
                 best, best_rank = facts, rank
         assert best is not None, "a service is listed while a node publishes it"
-        endpoints = tuple(found.endpoint for found in self.endpoints(service))
+        endpoints = tuple(view.endpoint for view in self.endpoints(service))
         return dataclasses.replace(best, endpoints=endpoints)
 
     def _is_usable(self, node_id: NodeId) -> bool:
@@ -231,14 +231,14 @@ class View:
         known = self._found.get(service)
         if known is not None:
             return known
-        found: list[EndpointView] = []
+        views: list[EndpointView] = []
         for node_id, facts in (self._services.get(service) or {}).items():
             member = self._members.get(node_id)
             assert member is not None, "only members have facts"
             about = (node_id, member.state, is_daemon_down(member))
-            found += [EndpointView(endpoint, *about) for endpoint in facts.endpoints]
-        found.sort(key=lambda e: (e.endpoint.slot.slot, e.node_id, e.endpoint.task_id))
-        self._found[service] = tuple(found)
+            views += [EndpointView(endpoint, *about) for endpoint in facts.endpoints]
+        views.sort(key=lambda e: (e.endpoint.slot.slot, e.node_id, e.endpoint.task_id))
+        self._found[service] = tuple(views)
         return self._found[service]
 
     def fact(self, key: FactKey) -> Fact | None:
@@ -247,7 +247,7 @@ class View:
         return fact if fact is not None and fact.value is not None else None
 
     def changed_since(self, sequence: int) -> frozenset[ServiceKey] | None:
-        """Return which services to look at again after view `sequence`; None: all of them."""
+        """Return the services that changed after view `sequence`; None means possibly all."""
         if sequence < self._complete_from or sequence > self._sequence:
             return None
         changed: set[ServiceKey] = set()
@@ -256,7 +256,7 @@ class View:
         return frozenset(changed)
 
     def only_adds_since(self, sequence: int) -> bool:
-        """Return whether services changed after view `sequence`, and clients of none lost any."""
+        """Return whether services changed after view `sequence`, and only by additions."""
         if sequence < self._complete_from or sequence > self._sequence:
             return False
         adds = [change.only_adds for change in self._changes_since(sequence)]
@@ -270,13 +270,13 @@ class View:
             yield change
 
 
-def _map() -> ShardedMap[_K, _V]:
+def _new_sharded_map() -> ShardedMap[_K, _V]:
     """Return a map for the 1,000 members that gossip is built for."""
     return ShardedMap(parts=MAP_PARTS, number_of=hash, written_keys_max=0)
 
 
 class FactStore:
-    """Members and facts as they are now, and the view of them."""
+    """The mutable store of members and facts."""
 
     def __init__(self, first_sequence: int = 0) -> None:
         """Make an empty store.
@@ -284,9 +284,9 @@ class FactStore:
         Args:
             first_sequence: Number of its first view: above those of a store that it replaces.
         """
-        self._members: ShardedMap[NodeId, Member] = _map()
-        self._facts: ShardedMap[NodeId, NodeFacts] = _map()
-        self._services: ShardedMap[ServiceKey, _Published] = _map()
+        self._members: ShardedMap[NodeId, Member] = _new_sharded_map()
+        self._facts: ShardedMap[NodeId, NodeFacts] = _new_sharded_map()
+        self._services: ShardedMap[ServiceKey, _Published] = _new_sharded_map()
         self._history: tuple[_Change, ...] = ()
         self._complete_from = first_sequence
         self._sequence = first_sequence
@@ -300,7 +300,7 @@ class FactStore:
     # ---- reading
 
     def view(self) -> View:
-        """Return the view of now; the same object until something changes."""
+        """Return the current view; it is the same object until something changes."""
         if self._view is None:
             self._view = View(
                 self._sequence,
@@ -314,7 +314,7 @@ class FactStore:
 
     @property
     def sequence(self) -> int:
-        """Number of the view of now."""
+        """The sequence number of the current view."""
         return self._sequence
 
     @property
@@ -352,10 +352,10 @@ class FactStore:
         self._services = other._services.copy()
         self.bucket_digests = list(other.bucket_digests)
         self.digest = other.digest
-        self._record(set())
+        self._record_change(set())
 
     def put_member(self, member: Member) -> None:
-        """Set what is known of a member. A newer life than its facts' deletes them."""
+        """Store a member. If its boot number is newer than that of its facts, delete them."""
         before = self._members.get(member.node_id)
         if before == member:
             return
@@ -366,30 +366,30 @@ class FactStore:
                 touched = self._services_on(member.node_id)
         else:
             touched = self._services_on(member.node_id)
-            self._uncount(before)
+            self._remove_from_digest(before)
             self._members.put(member.node_id, member)
             if self.facts_of(member.node_id).life < member.life:
                 self._drop_facts(member.node_id)
             self._count(member)
-        self._record(touched)
+        self._record_change(touched)
 
     def forget_member(self, node_id: NodeId) -> None:
         """Delete a member and all its facts."""
         member = self._members.get(node_id)
         if member is None:
             return
-        self._uncount(member)
+        self._remove_from_digest(member)
         touched = self._drop_facts(node_id)
         self._members.drop(node_id)
-        self._record(touched)
+        self._record_change(touched)
 
     # ---- facts
 
     def merge(self, fact: Fact, now_s: float) -> Merge:
-        """Take a fact if it is newer than what is known. `now_s` dates a tombstone."""
+        """Store a fact if it is newer than the known one. `now_s` timestamps a tombstone."""
         node_id, name = fact.key.node_id, fact.key.name
         member = self._members.get(node_id)
-        if member is None or not _is_allowed(fact):
+        if member is None or not _is_within_limits(fact):
             return Merge.REFUSED
         known = self.facts_of(node_id)
         if fact.version.life < max(member.life, known.life):
@@ -401,14 +401,14 @@ class FactStore:
         new = _with_fact(NO_FACTS if is_new_life else known, old, fact)
         if new.size_bytes > RECEIVED_BYTES_MAX or new.living > FACTS_PER_NODE_MAX:
             return Merge.REFUSED
-        self._uncount(member)
+        self._remove_from_digest(member)
         touched = self._drop_facts(node_id) if is_new_life else set()
         self._facts.put(node_id, new)
-        indexed, only_adds = self._index(fact)
+        indexed, only_adds = self._index_service(fact)
         self._changed_keys.add(fact.key)
         self._note_tombstone(fact, now_s)
         self._count(member)
-        self._record(touched | indexed, only_adds=only_adds and not touched)
+        self._record_change(touched | indexed, only_adds=only_adds and not touched)
         return Merge.TAKEN
 
     def drop_tombstones(self, before_s: float) -> None:
@@ -416,7 +416,7 @@ class FactStore:
         for key in [key for key, at_s in self._tombstones.items() if at_s < before_s]:
             self._drop_tombstone(key)
 
-    # ---- inside
+    # ---- internals
 
     def _count(self, member: Member | None) -> None:
         """Add (or, as xor is its own inverse, take away) what a member contributes to a digest."""
@@ -425,16 +425,16 @@ class FactStore:
             self.bucket_digests[bucket_of(member.node_id)] ^= contribution
             self.digest ^= contribution
 
-    _uncount = _count
+    _remove_from_digest = _count
 
     def _services_on(self, node_id: NodeId) -> set[ServiceKey]:
         """Return the services that a node publishes."""
-        found: set[ServiceKey] = set()
+        services: set[ServiceKey] = set()
         for name in self.facts_of(node_id).facts:
             service = service_of_fact(name)
             if service is not None and node_id in (self._services.get(service) or {}):
-                found.add(service)
-        return found
+                services.add(service)
+        return services
 
     def _drop_facts(self, node_id: NodeId) -> set[ServiceKey]:
         """Delete all facts of a node; return the services that it published."""
@@ -447,11 +447,11 @@ class FactStore:
         self._facts.drop(node_id)
         return touched
 
-    def _index(self, fact: Fact) -> tuple[set[ServiceKey], bool]:
-        """Take over what a fact says of a service.
+    def _index_service(self, fact: Fact) -> tuple[set[ServiceKey], bool]:
+        """Update the per-service index from a fact.
 
         Returns:
-            The services that changed, and whether all that happened was that one grew.
+            The services that changed, and whether the change only added endpoints.
         """
         service = service_of_fact(fact.key.name)
         if service is None:
@@ -465,14 +465,16 @@ class FactStore:
             return set(), False
         only_adds = (
             facts is not None
-            and any(self._is_ready_on(node_id, each) for node_id, each in published.items())
-            and _grows(published.get(fact.key.node_id), facts)
+            and any(
+                self._is_ready_on(node_id, node_facts) for node_id, node_facts in published.items()
+            )
+            and _keeps_ready_endpoints(published.get(fact.key.node_id), facts)
         )
         self._publish(service, fact.key.node_id, facts)
         return {service}, only_adds
 
     def _is_ready_on(self, node_id: NodeId, facts: ServiceFacts) -> bool:
-        """Return whether a node serves endpoints of these facts; what the dead published stays."""
+        """Return whether a node is alive and has a ready endpoint; dead nodes' facts are kept."""
         member = self._members.get(node_id)
         is_alive = member is not None and member.state is MemberState.ALIVE
         return is_alive and any(is_ready(endpoint) for endpoint in facts.endpoints)
@@ -494,8 +496,8 @@ class FactStore:
         self._tombstones[fact.key] = now_s
         facts = self.facts_of(fact.key.node_id)
         if len(facts.facts) - facts.living > TOMBSTONES_MAX:
-            own = (key for key in self._tombstones if key.node_id == fact.key.node_id)
-            self._drop_tombstone(next(own))
+            node_keys = (key for key in self._tombstones if key.node_id == fact.key.node_id)
+            self._drop_tombstone(next(node_keys))
 
     def _drop_tombstone(self, key: FactKey) -> None:
         """Forget one deletion; no digest has it, so none changes."""
@@ -504,9 +506,9 @@ class FactStore:
         facts = {name: fact for name, fact in known.facts.items() if name != key.name}
         new = NodeFacts(known.life, facts, known.digest, known.size_bytes, known.living)
         self._facts.put(key.node_id, new)
-        self._record(set())
+        self._record_change(set())
 
-    def _record(self, services: set[ServiceKey], *, only_adds: bool = False) -> None:
+    def _record_change(self, services: set[ServiceKey], *, only_adds: bool = False) -> None:
         """Number the change, and remember which services it touched, and how."""
         self._sequence += 1
         self._view = None
@@ -518,15 +520,15 @@ class FactStore:
             self._history = self._history[1:]
 
 
-def _grows(before: ServiceFacts | None, after: ServiceFacts) -> bool:
-    """Return whether a node keeps all of a service that was ready, whatever it adds."""
+def _keeps_ready_endpoints(before: ServiceFacts | None, after: ServiceFacts) -> bool:
+    """Return whether an update keeps the service's settings and all its ready endpoints."""
     if before is None:
         return True
     of_service = dataclasses.replace(before, endpoints=after.endpoints)
     return of_service == after and only_adds(before.endpoints, after.endpoints)
 
 
-def _is_allowed(fact: Fact) -> bool:
+def _is_within_limits(fact: Fact) -> bool:
     return (
         0 < len(fact.key.name.encode()) <= FACT_NAME_BYTES_MAX
         and len(fact.value or b"") <= FACT_VALUE_BYTES_MAX

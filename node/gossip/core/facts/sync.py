@@ -1,25 +1,23 @@
-"""Synchronises two nodes whose views differ (anti-entropy).
+"""Synchronises two nodes whose gossip state differs (anti-entropy).
 
-A digest rides on every ping and ack. One that differs for a while starts a sync, which narrows the
-difference down in three steps, each a datagram (or a few) that is complete in itself and may be
-lost:
+Every ping and ack carries a digest. If digests differ for a while, a sync narrows the difference
+down in three steps. Each step is one or a few self-contained datagrams, which may be lost:
 
 1. `SyncBuckets`: our digest of each of 64 buckets of members.
 2. `SyncMembers`: the peer lists its members in each bucket that differs, with digests of facts.
-3. `SyncFacts`: which facts it has of the nodes whose digests differ.
+3. `SyncFacts`: the facts that it has of the nodes whose digests differ.
 
-Who receives a list sends what the list lacks or has in an older state, and, unless the list was
-itself an answer, its own list of the same range: so the other side can send what is missing here.
-Each list names the range that it covers (of ids, or of hashes of names), so one datagram suffices
-to see what is missing in it.
+The receiver of a list sends the entries that are missing or outdated in it. Unless the list was
+itself a response, it also sends its own list of the same range, so that the peer can do the same.
+Each list states the range (of ids or name hashes) that it covers, so one datagram is enough to
+detect missing entries.
 
-A member that is dead here and present there is reported without an accuser, which the other side
-takes for a *suspicion* unless it has an accuser itself; and the member itself is pinged
-(`Reply.doubted`). After a partition each half holds the members of the other to be dead, and that
-is no news.
+A member that is dead here but present at the peer is reported without an accuser. The peer treats
+that as a *suspicion* unless it knows an accuser itself, and the member is pinged (`Reply.doubted`).
+This is because after a partition each side considers the other's members dead.
 
-Who would have to send more than 8 kB says so, and the other side pulls it on a stream, in chunks:
-`Pull` lists what one side has, `PullAnswer` brings the rest. So does a node that joins.
+A node that would have to send more than 8 kB sends `Behind`, and the peer pulls the data over TCP
+in chunks: `Pull` lists what it has, `PullAnswer` carries the rest. A joining node does the same.
 """
 
 from __future__ import annotations
@@ -152,7 +150,7 @@ class Syncing:
     # ---- streams
 
     def pull(self, source: Address, now_s: float) -> None:
-        """Begin to pull everything that we lack, unless that is under way."""
+        """Start pulling all missing state, unless a pull is in progress."""
         if self._pull is None:
             self._counts.pulls += 1
             self._ask(_Pull(0, source), None, now_s)
@@ -189,12 +187,12 @@ class Syncing:
         self._out.arm(PULL, "", now_s + timeout_s)
 
 
-# ---- what the other side lacks: pure functions of the store
+# ---- computing the peer's missing state: pure functions of the store
 
 
 @dataclass(slots=True)
 class Reply:
-    """What to send back: items for the peer, and lists that ask it for more.
+    """The response to a sync step: items for the peer, and lists that request more.
 
     `doubted`: members that are dead here and present there.
     """
@@ -210,7 +208,7 @@ def answer_buckets(store: FactStore, message: SyncBuckets, first: int) -> Iterat
     The caller sends as many as it may; with a new `first` each time every bucket has its turn.
     """
     by_bucket: dict[int, list[Member]] = {}
-    for member in _present(store):
+    for member in _list_present_members(store):
         by_bucket.setdefault(bucket_of(member.node_id), []).append(member)
     for step in range(BUCKETS):
         bucket = (first + step) % BUCKETS
@@ -219,12 +217,12 @@ def answer_buckets(store: FactStore, message: SyncBuckets, first: int) -> Iterat
 
 
 def answer_members(store: FactStore, message: SyncMembers) -> Reply:
-    """Return what the sender of a list of members lacks, and lists of what we may lack."""
+    """Return the entries missing from a peer's member list, and our lists for comparison."""
     reply = Reply()
     theirs = {entry.node_id: entry for entry in message.entries}
     ours = [
         member
-        for member in _present(store)
+        for member in _list_present_members(store)
         if bucket_of(member.node_id) == message.bucket
         and (message.after is None or member.node_id > message.after)
         and (message.until is None or member.node_id <= message.until)
@@ -243,13 +241,13 @@ def answer_members(store: FactStore, message: SyncMembers) -> Reply:
         is_different = True
         known = store.member(node_id)
         if known is not None:  # dead or left here, alive there
-            reply.items.append(encode_rumour(_contradiction(known)))
+            reply.items.append(encode_rumour(_make_gone_rumour(known)))
             if known.state is MemberState.DEAD:
                 reply.doubted.append(node_id)
     reply.doubted.sort()
     reply.items.sort()
     if is_different and not message.is_answer:
-        reply.messages += _member_answer(store, message, ours)
+        reply.messages += _list_members_in_range(store, message, ours)
     reply.messages += fact_lists(store, differing)
     return reply
 
@@ -276,15 +274,17 @@ def answer_facts(store: FactStore, message: SyncFacts) -> Reply:
                     reply.items += pieces_of(fact)
         if not message.is_answer and (part.life > facts.life or living != theirs):
             entries = sorted(living.items())
-            own = _ranges(part.node_id, max(1, facts.life), entries, part.low, part.high)
-            reply.messages += [SyncFacts((range_,), is_answer=True) for range_ in own]
+            local_ranges = _split_ranges(
+                part.node_id, max(1, facts.life), entries, part.low, part.high
+            )
+            reply.messages += [SyncFacts((range_,), is_answer=True) for range_ in local_ranges]
     return reply
 
 
 def pull_entries(store: FactStore, after: NodeId | None) -> Pull:
     """Return the request for everything that we lack of the members above `after`."""
-    present = [m for m in _present(store) if after is None or m.node_id > after]
-    return Pull(after, tuple(_entry(store, member) for member in present[:PULL_ENTRIES_MAX]))
+    present = [m for m in _list_present_members(store) if after is None or m.node_id > after]
+    return Pull(after, tuple(_make_entry(store, member) for member in present[:PULL_ENTRIES_MAX]))
 
 
 def answer_pull(store: FactStore, message: Pull) -> tuple[PullAnswer, list[bytes]]:
@@ -292,7 +292,7 @@ def answer_pull(store: FactStore, message: Pull) -> tuple[PullAnswer, list[bytes
     theirs = {entry.node_id: entry for entry in message.entries}
     items: list[bytes] = []
     size_bytes = 0
-    for member in _present(store):
+    for member in _list_present_members(store):
         if message.after is not None and member.node_id <= message.after:
             continue
         entry = theirs.get(member.node_id)
@@ -310,8 +310,8 @@ def answer_pull(store: FactStore, message: Pull) -> tuple[PullAnswer, list[bytes
     return PullAnswer(None), items
 
 
-def _contradiction(known: Member) -> Rumour:
-    """Return the rumour for a peer that has a member as present which is gone here."""
+def _make_gone_rumour(known: Member) -> Rumour:
+    """Return the rumour for a peer that lists a member which is dead or has left here."""
     rumour = rumour_of(known)
     if known.state is not MemberState.DEAD:
         return rumour
@@ -331,7 +331,7 @@ def fact_lists(store: FactStore, node_ids: Sequence[NodeId]) -> Iterator[SyncFac
             for name, fact in facts.facts.items()
             if fact.value is not None
         )
-        for part in _ranges(node_id, facts.life or member.life, entries, 0, HASH_MAX):
+        for part in _split_ranges(node_id, facts.life or member.life, entries, 0, HASH_MAX):
             size = RANGE_BYTES + FACT_ENTRY_BYTES_MAX * len(part.entries)
             if size > room_bytes and ranges:
                 yield SyncFacts(tuple(ranges), is_answer=False)
@@ -342,12 +342,12 @@ def fact_lists(store: FactStore, node_ids: Sequence[NodeId]) -> Iterator[SyncFac
         yield SyncFacts(tuple(ranges), is_answer=False)
 
 
-def _present(store: FactStore) -> list[Member]:
+def _list_present_members(store: FactStore) -> list[Member]:
     members = (store.member(node_id) for node_id in sorted(store))
     return [member for member in members if member is not None and is_here(member)]
 
 
-def _entry(store: FactStore, member: Member) -> MemberEntry:
+def _make_entry(store: FactStore, member: Member) -> MemberEntry:
     digest = store.facts_of(member.node_id).digest
     return MemberEntry(member.node_id, member.life, member.incarnation, digest)
 
@@ -359,12 +359,12 @@ def _member_lists(store: FactStore, bucket: int, members: list[Member]) -> Itera
         part = members[start : start + MEMBERS_PER_LIST_MAX]
         is_last = start + MEMBERS_PER_LIST_MAX >= len(members)
         until = None if is_last else part[-1].node_id
-        entries = tuple(_entry(store, member) for member in part)
+        entries = tuple(_make_entry(store, member) for member in part)
         yield SyncMembers(bucket, after, until, entries, is_answer=False)
         after = until
 
 
-def _member_answer(
+def _list_members_in_range(
     store: FactStore, message: SyncMembers, ours: list[Member]
 ) -> Iterator[SyncMembers]:
     """Yield our own lists of the range that a list covered."""
@@ -373,12 +373,12 @@ def _member_answer(
         part = ours[start : start + MEMBERS_PER_LIST_MAX]
         is_last = start + MEMBERS_PER_LIST_MAX >= len(ours)
         until = message.until if is_last else part[-1].node_id
-        entries = tuple(_entry(store, member) for member in part)
+        entries = tuple(_make_entry(store, member) for member in part)
         yield SyncMembers(message.bucket, after, until, entries, is_answer=True)
         after = until
 
 
-def _ranges(
+def _split_ranges(
     node_id: NodeId, life: int, entries: list[tuple[int, int]], low: int, high: int
 ) -> Iterator[FactRange]:
     """Yield ranges that together cover `low` to `high`, also when there is no entry."""

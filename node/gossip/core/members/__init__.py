@@ -1,1 +1,1 @@
-"""Membership: the members, the probes of them, and suspicions."""
+"""SWIM membership and failure detection: the member list, probes and suspicions."""

@@ -1,10 +1,9 @@
-"""How healthy this node itself is: who misses messages itself does not judge others.
+"""Tracks local health (Lifeguard), so that a slow node does not declare healthy peers dead.
 
-The *score* (Lifeguard's local health) rises when helpers do not answer, when others suspect this
-node and when its own event loop runs late; it falls with every probe that is answered. Probes wait
-1 + score times as long, but are sent as often: else a busy machine would miss nobody for many
-seconds. Lateness also suspends verdicts, for as long as it was; so it raises the score only a
-little.
+The *score* rises when indirect probes get no response, when peers suspect this node and when its
+own event loop lags; it falls with every answered probe. Probe timeouts are multiplied by 1 + score,
+but the probe rate stays the same; otherwise a busy host would detect no failure for many seconds.
+Loop lag also suspends verdicts for the length of the lag, so it raises the score only a little.
 """
 
 from __future__ import annotations
@@ -13,13 +12,13 @@ from typing import Final
 
 __all__ = ["JUMP_S", "Awareness"]
 
-JUMP_S: Final = 1.0  # a loop that stood still this long was stopped, or its machine was
+JUMP_S: Final = 1.0  # lag this long means that the process or the host was paused
 LATE_SCORE_MAX: Final = 2  # lateness alone raises the score to this
-REPORTED_FOR_S: Final = 30.0  # lateness is a fault of the node for this long
+REPORTED_FOR_S: Final = 30.0  # lag is reported as a node fault for this long
 
 
 class Awareness:
-    """This node's health score, and when it may judge others."""
+    """This node's local health score, and whether it may declare peers failed."""
 
     def __init__(self, score_max: int, late_after_s: float) -> None:
         self._score_max = score_max
@@ -36,7 +35,7 @@ class Awareness:
 
     @property
     def scale(self) -> int:
-        """Return how many times as long as usual probes wait."""
+        """Return the multiplier for probe timeouts."""
         return 1 + self._score
 
     def add(self, points: int) -> None:
@@ -44,7 +43,7 @@ class Awareness:
         self._score = max(0, min(self._score_max, self._score + points))
 
     def note_lateness(self, lateness_s: float, now_s: float) -> bool:
-        """Note how late the loop ran; return whether that is too late to judge others."""
+        """Record event loop lag; return whether it is large enough to suspend verdicts."""
         if lateness_s <= self._late_after_s:
             return False
         self.late += 1
@@ -57,7 +56,7 @@ class Awareness:
         return True
 
     def may_judge(self, now_s: float) -> bool:
-        """Return whether the loop has run in time for as long as it was late before."""
+        """Return whether verdicts are allowed, that is, not suspended after loop lag."""
         return now_s >= self._no_judge_until_s
 
     def judge_again_in_s(self, now_s: float) -> float:

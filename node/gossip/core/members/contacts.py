@@ -1,4 +1,4 @@
-"""When this node last heard each member directly, and the round-trip times of its probes."""
+"""Tracks each member's last direct contact and probe round-trip time, for adaptive timeouts."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ __all__ = ["Contact", "Contacts"]
 
 RTT_GAIN: Final = 1 / 8  # RFC 6298, section 2
 VARIANCE_GAIN: Final = 1 / 4
-VARIANCES: Final = 8  # twice TCP's: an early question costs four datagrams, not a whole window
+VARIANCES: Final = 8  # twice TCP's: an early timeout costs only four datagrams
 
 
 @dataclass(slots=True)
 class Contact:
-    """What this node saw of one member in one life of it.
+    """Contact statistics for one member during one boot of its daemon.
 
     Attributes:
         last_s: When anything last came directly from it; None: never.
@@ -95,5 +95,5 @@ class Contacts:
         )
 
     def forget(self, node_id: NodeId) -> None:
-        """Forget a member, or all that was seen of its older life."""
+        """Forget a member's statistics, after it was removed or restarted."""
         self._contacts.pop(node_id, None)

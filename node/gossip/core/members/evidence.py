@@ -1,4 +1,4 @@
-"""What this node's own probes find of others: the evidence by which the leader judges nodes."""
+"""Records this node's own probe results, which the leader uses to decide if a node is down."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ RECENT_S: Final = 60.0  # for so long the return of a member is evidence as well
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What came back from one member.
+    """The latest probe result for one member.
 
     Attributes:
-        life: Life of the member that was probed.
-        reach: What came back, always the same `since_s`.
-        since_s: Monotonic time of the first such finding.
-        at_s: Of the latest.
+        life: Boot number of the probed member.
+        reach: The result, unchanged since `since_s`.
+        since_s: Monotonic time of the first probe with this result.
+        at_s: Monotonic time of the latest one.
     """
 
     life: int
@@ -30,12 +30,12 @@ class Finding:
     at_s: float
 
     def is_told(self, now_s: float) -> bool:
-        """Return whether it is worth reporting: not reached, or reached again lately."""
+        """Return whether to report it: the member is unreachable or recovered recently."""
         return self.reach is not ReachKind.ANSWERED or now_s - self.since_s < RECENT_S
 
 
 class Evidence:
-    """The newest finding of each member that was probed. What others say never counts."""
+    """The latest result for each probed member. Reports from other nodes never count."""
 
     def __init__(self) -> None:
         self._findings: dict[NodeId, Finding] = {}
@@ -57,7 +57,7 @@ class Evidence:
         return True
 
     def of(self, node_id: NodeId, life: int) -> Finding | None:
-        """Return the finding about one life of a member, or None."""
+        """Return the result for one boot of a member, or None."""
         finding = self._findings.get(node_id)
         return finding if finding is not None and finding.life == life else None
 

@@ -1,17 +1,16 @@
-"""SWIM's probes: which members this node pings in each period, directly and through helpers.
+"""Runs SWIM's failure detector: the direct and indirect probes of each protocol period.
 
-Each period every member is pinged by one other, each time by another one. Without an answer within
-its usual time it is pinged again, a few helpers ping it, and a TCP connect asks its kernel. An
-answer through helpers ends a probe and is never evidence; if nothing comes back at all, the member
-is accused (`suspicion`). While several members are suspect, several are probed at a time.
+In each period every member is pinged by one other member, a different one each time. On timeout it
+is pinged again, a few helpers ping it indirectly, and a TCP connect tests its kernel. An indirect
+ack ends the probe but is never evidence. If nothing responds, the member is suspected
+(`suspicion`). While several members are suspect, several are probed at a time.
 
-The order follows from the time of day, without a message. If each node chose at random, some
-members would be left out for several periods: with five nodes in three of a hundred deaths for 2.5
-periods; in large clusters in one of 25. A wrong clock makes its node's probes come at uneven times,
-still one in each period.
+The order is derived from the wall clock, without messages. With random choice some members would be
+skipped for several periods: with five nodes, 3 of 100 deaths would go unprobed for 2.5 periods, and
+in large clusters 1 of 25. A wrong clock makes a node's probes uneven, but still one per period.
 
-A member that helpers reach and this node does not is alive, and may be cut off from most: its
-witnesses probe it in each period, and after `DOUBTED_PROBES` failures in a row that is evidence.
+A member that only helpers can reach is alive but may be cut off from most nodes. Its witnesses
+probe it in every period, and `DOUBTED_PROBES` consecutive failures count as evidence.
 """
 
 from __future__ import annotations
@@ -61,7 +60,7 @@ class _Probe:
 
 @dataclass(frozen=True, slots=True)
 class _Relay:
-    """A ping sent on behalf of somebody."""
+    """A ping sent on behalf of another node."""
 
     asker: Address
     sequence: int
@@ -90,7 +89,7 @@ class Probing:
         self._counts = out.counts
         self._probes: dict[NodeId, _Probe] = {}
         self._relays: dict[int, _Relay] = {}  # oldest first
-        self._doubted: set[NodeId] = set()  # reached through helpers only
+        self._indirect_only: set[NodeId] = set()  # reached through helpers only
         self._turn = 0
         self._clock_ahead_s = 0.0  # of `now_s`
         self.next_at_s = 0.0  # when the next period begins
@@ -100,7 +99,7 @@ class Probing:
         return {
             "probes": (len(self._probes), PROBES_MAX),
             "relays": (len(self._relays), RELAYS_MAX),
-            "doubted": (len(self._doubted), PROBES_MAX),
+            "doubted": (len(self._indirect_only), PROBES_MAX),
         }
 
     # ---- own probes
@@ -128,15 +127,15 @@ class Probing:
         for member in self._roster.at_steps(self._out.identity.node_id, steps):
             if member.node_id not in self._probes:
                 self._probe(member, now_s)
-        for node_id in sorted(self._doubted):
+        for node_id in sorted(self._indirect_only):
             doubted = self._store.member(node_id)
             if doubted is None or doubted.state is not MemberState.ALIVE:
-                self._doubted.discard(node_id)
+                self._indirect_only.discard(node_id)
             elif node_id not in self._probes:
                 self._probe(doubted, now_s)
 
     def hasten(self, node_id: NodeId, now_s: float) -> None:
-        """Probe a living member now instead of in somebody's turn."""
+        """Probe a live member immediately, outside the regular schedule."""
         member = self._store.member(node_id)
         if member is None or member.state is not MemberState.ALIVE:
             return
@@ -191,27 +190,27 @@ class Probing:
         contact.missed += 1
         if probe.is_vouched:
             if not contact.streamed and probe.reach in (None, ReachKind.SILENT):
-                self._doubt(member, contact.missed, now_s)
+                self._watch_indirect_only(member, contact.missed, now_s)
             return
         self._counts.unanswered += 1
         if probe.is_hastened and probe.asked and not probe.nacks:
             return  # all are silent: it is rather this node that is cut off
-        if not probe.nacks:  # one helper's word is enough: what this node sends and hears arrives
+        if not probe.nacks:  # one nack proves that this node can send and receive
             self._awareness.add(probe.asked)
         self._suspicions.accuse(member, probe.reach, now_s)
 
-    def _doubt(self, member: Member, missed: int, now_s: float) -> None:
+    def _watch_indirect_only(self, member: Member, missed: int, now_s: float) -> None:
         """Probe a member that only others reach in each period, if this node is its witness."""
         _, is_witness = self._suspicions.witnesses(member.node_id)
         if not is_witness:
-            self._doubted.discard(member.node_id)
-        elif member.node_id in self._doubted or len(self._doubted) < PROBES_MAX:
-            self._doubted.add(member.node_id)
+            self._indirect_only.discard(member.node_id)
+        elif member.node_id in self._indirect_only or len(self._indirect_only) < PROBES_MAX:
+            self._indirect_only.add(member.node_id)
             if missed >= DOUBTED_PROBES:
                 self._suspicions.note(member, ReachKind.SILENT, now_s)
 
     def drop_all(self) -> None:
-        """Forget every probe: this node stood still and may have missed answers."""
+        """Cancel all probes: this node was paused and may have missed responses."""
         for node_id in self._probes:
             self._out.timers.disarm(ASK, node_id)
             self._out.timers.disarm(VERDICT, node_id)
@@ -222,12 +221,12 @@ class Probing:
     def on_ack(self, ack: Ack, sender: Member, now_s: float, *, is_streamed: bool) -> None:
         """Handle an answer: to a probe, through a helper, or to be passed on."""
         if ack.about is not None:
-            self._on_vouched(ack, ack.about, now_s)
+            self._on_indirect_ack(ack, ack.about, now_s)
             return
         probe = self._probes.get(sender.node_id)
         if probe is None or probe.sequence != ack.sequence:
             if not is_streamed:
-                self._pass_on(ack, sender)
+                self._relay_ack(ack, sender)
             return
         contact = self._contacts.of(sender.node_id)
         if is_streamed:  # it lives; that datagrams do not arrive is another matter
@@ -235,7 +234,7 @@ class Probing:
             probe.is_vouched = True
             return
         del self._probes[sender.node_id]
-        self._doubted.discard(sender.node_id)
+        self._indirect_only.discard(sender.node_id)
         self._out.timers.disarm(ASK, sender.node_id)
         self._out.timers.disarm(VERDICT, sender.node_id)
         self._contacts.note_answer(sender.node_id, now_s - probe.sent_at_s, now_s)
@@ -251,7 +250,7 @@ class Probing:
         )
 
     def on_nack(self, nack: Nack) -> None:
-        """Note that a helper is alive and has no answer yet."""
+        """Record that a helper is alive but got no response from the target."""
         for probe in self._probes.values():
             if probe.sequence == nack.sequence:
                 probe.nacks += 1
@@ -265,12 +264,12 @@ class Probing:
                 probe.reach = ReachKind.REFUSED
 
     def found_reach(self, node_id: NodeId, reach: ReachKind) -> None:
-        """Note what the TCP connect to a target found."""
+        """Record the result of a TCP connect probe."""
         probe = self._probes.get(node_id)
         if probe is not None and reach is not ReachKind.ANSWERED:
             probe.reach = reach
 
-    def _on_vouched(self, ack: Ack, about: NodeId, now_s: float) -> None:
+    def _on_indirect_ack(self, ack: Ack, about: NodeId, now_s: float) -> None:
         self._suspicions.vouched(about, ack.life, now_s)
         probe = self._probes.get(about)
         known = self._store.member(about)
@@ -283,7 +282,7 @@ class Probing:
             rumour = dataclasses.replace(rumour, life=ack.life, incarnation=ack.incarnation)
             self._suspicions.apply(rumour, now_s)
 
-    # ---- for others
+    # ---- indirect probes for other nodes
 
     def on_request(self, request: PingRequest, source: Address, now_s: float) -> None:
         """Ping a member for a peer."""
@@ -303,7 +302,7 @@ class Probing:
         if relay is not None:
             self._out.send(relay.asker, Nack(relay.sequence))
 
-    def _pass_on(self, ack: Ack, sender: Member) -> None:
+    def _relay_ack(self, ack: Ack, sender: Member) -> None:
         relay = self._relays.get(ack.sequence)
         if relay is None or relay.target != sender.node_id:
             return

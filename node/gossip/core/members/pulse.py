@@ -1,9 +1,9 @@
-"""Notices that the next member's machine has fallen silent, before a probe has its turn.
+"""Detects a failed host early by sending ICMP echo requests to the next member on the ring.
 
-A member is probed once a second, so its death goes unseen for half a second on average. More probes
-would wake both daemons each time, and each may raise a false suspicion. An echo request is answered
-by the kernel alone, so a node sends one to its neighbour ten times a second. Silence is no
-evidence: it only makes an ordinary probe begin at once.
+A member is probed once a second, so its death goes unnoticed for half a second on average. More
+probes would wake both daemons each time, and each could raise a false suspicion. The kernel alone
+answers an echo request, so a node sends ten a second to its neighbour. Missing replies are not
+evidence: they only start a regular probe immediately.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class EchoPort(Protocol):
 
 
 class Pulse:
-    """The replies of one member's machine."""
+    """Tracks the ICMP echo replies of one member's host."""
 
     def __init__(self, port: EchoPort) -> None:
         self._port = port

@@ -1,7 +1,7 @@
-"""The other members, kept up to date by the rumours about them.
+"""Maintains the gossip member list by applying membership updates (rumours) to it.
 
-The roster applies the rule of `rumours.precedence`, keeps who is present and who is gone, and
-returns what changed. The core derives timers, news and effects from that.
+The roster applies `rumours.precedence`, tracks which members are present and which are dead or have
+left, and returns each change. The core derives timers, broadcasts and effects from that.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from dray.node.gossip.core.members.rumours import (
 __all__ = ["MEMBERS_KNOWN_MAX", "Change", "Roster", "sample"]
 
 MEMBERS_KNOWN_MAX: Final = MEMBERS_MAX + MEMBERS_MAX // 4  # present ones, and those remembered
-NEXT_TOLD: Final = 2  # on the ring, of those that news goes to: one of two datagrams may be lost
+NEXT_TOLD: Final = 2  # ring successors that get each update: one of two datagrams may be lost
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class Change:
 
 
 class Roster:
-    """The other members: the store holds them, the roster knows who is present and who is gone."""
+    """An index of the other members in the store, split into present and gone."""
 
     def __init__(self, store: FactStore, rng: Rng) -> None:
         self._store = store
@@ -63,7 +63,7 @@ class Roster:
         }
 
     def place(self, me: NodeId) -> int:
-        """Return how many of those present come before this node in the order of ids."""
+        """Return this node's index on the ring of present members, which is sorted by id."""
         return bisect_left(self._present, me)
 
     def at_steps(self, me: NodeId, steps: list[int]) -> list[Member]:
@@ -80,15 +80,15 @@ class Roster:
         return [member for member in members if member is not None]
 
     def to_tell(self, me: NodeId, count: int) -> list[Member]:
-        """Return whom to send news: the next living members on the ring, and others at random.
+        """Choose the recipients of an update: the next live ring members, and random others.
 
         With random choices alone, one update of ten misses some member of 64, which then waits for
         a digest. On the ring each node that receives news sends it to the next ones, so none is
         missed. At least one of `count` is random, so that news soon reaches the far side.
         """
         chosen = list(islice(self.living_from(me), max(0, min(NEXT_TOLD, count - 1))))
-        told = {member.node_id for member in chosen}
-        chosen += [member for member in self.sample(count) if member.node_id not in told]
+        chosen_ids = {member.node_id for member in chosen}
+        chosen += [member for member in self.sample(count) if member.node_id not in chosen_ids]
         return chosen[:count]
 
     def random_dead(self) -> Member | None:
@@ -101,14 +101,14 @@ class Roster:
         """Yield the other present members once, in the order of the ring that follows an id."""
         at = bisect_left(self._present, node_id)
         for step in range(len(self._present)):
-            found = self._present[(at + step) % len(self._present)]
-            if found != node_id:
-                yield found
+            member_id = self._present[(at + step) % len(self._present)]
+            if member_id != node_id:
+                yield member_id
 
     def living_from(self, node_id: NodeId) -> Iterator[Member]:
         """Yield those of `present_from` that are alive."""
-        for found in self.present_from(node_id):
-            member = self._store.member(found)
+        for member_id in self.present_from(node_id):
+            member = self._store.member(member_id)
             if member is not None and member.state is MemberState.ALIVE:
                 yield member
 
@@ -116,16 +116,16 @@ class Roster:
         """Yield the other present members once, in the order of the ring that leads to an id."""
         at = bisect_left(self._present, node_id)
         for step in range(1, len(self._present) + 1):
-            found = self._present[(at - step) % len(self._present)]
-            if found != node_id:
-                yield found
+            member_id = self._present[(at - step) % len(self._present)]
+            if member_id != node_id:
+                yield member_id
 
     def is_address_present(self, address: Address) -> bool:
         """Return whether a present member has this address."""
         return (address.host, address.port) in self._addresses
 
     def take_forgotten(self) -> list[NodeId]:
-        """Return who was forgotten since this was last asked."""
+        """Return the members that were forgotten since the last call."""
         forgotten, self._forgotten = self._forgotten, []
         return forgotten
 
@@ -143,7 +143,7 @@ class Roster:
         """
         known = self._store.member(rumour.node_id)
         if known is None:
-            if rumour.address is None or not self._has_room():
+            if rumour.address is None or not self._make_space():
                 return None
             host, port = rumour.address.host, rumour.address.port
             after = Member(
@@ -161,7 +161,7 @@ class Roster:
         else:
             return None
         self._store.put_member(after)
-        self._sort_in(known, after, now_s)
+        self._reindex(known, after, now_s)
         return Change(known, after)
 
     def adopt(self, me: NodeId) -> None:
@@ -177,10 +177,10 @@ class Roster:
         """Forget the members that went before this time, with all their facts."""
         for node_id in [node_id for node_id, at_s in self._gone_at_s.items() if at_s < before_s]:
             member = self._store.member(node_id)
-            if member is not None and member.life < LIFE_MAX:  # who was removed stays so
+            if member is not None and member.life < LIFE_MAX:  # a removal is permanent
                 self._forget(node_id)
 
-    def _sort_in(self, before: Member | None, after: Member, now_s: float) -> None:
+    def _reindex(self, before: Member | None, after: Member, now_s: float) -> None:
         node_id = after.node_id
         for member, count in ((before, -1), (after, 1)):
             if member is not None and is_here(member):
@@ -201,7 +201,7 @@ class Roster:
         else:
             del self._addresses[address]
 
-    def _has_room(self) -> bool:
+    def _make_space(self) -> bool:
         """Return whether one more member can be present; if need be, forget one that is gone."""
         if len(self._present) + 1 >= MEMBERS_MAX:
             return False

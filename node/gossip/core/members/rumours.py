@@ -1,10 +1,10 @@
-"""Rumours: claims about the state of a member, and which of two wins.
+"""Defines SWIM membership updates (rumours) and the precedence between conflicting ones.
 
-A rumour says what a member is, as of one (life, incarnation). Of two about one member the one with
-the higher (life, incarnation, state) wins, in the order LEFT, DEAD, STALLED, SUSPECT, ALIVE. That
-is a total order: rumours may arrive in any order, twice or not at all, and nodes that received the
-same set believe the same. Only a member itself raises its incarnation, to refute. A restart begins
-a new life, which outranks everything about the old one.
+A rumour gives a member's state as of one (life, incarnation), where `life` is its daemon's boot
+number. The higher (life, incarnation, state) wins, with states in the descending order LEFT, DEAD,
+STALLED, SUSPECT, ALIVE. This is a total order: rumours may arrive in any order, twice or not at
+all, and nodes that received the same set agree. Only a member itself raises its incarnation, to
+refute a suspicion. A restart raises the boot number, which outranks all earlier rumours.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ SPREAD_STATES: Final = (
     MemberState.LEFT,
 )
 _RANK: Final = {state: rank for rank, state in enumerate(SPREAD_STATES)}
-_HERE: Final = frozenset((MemberState.ALIVE, MemberState.SUSPECT, MemberState.STALLED))
+_PRESENT_STATES: Final = frozenset((MemberState.ALIVE, MemberState.SUSPECT, MemberState.STALLED))
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,19 +69,20 @@ class Rumour:
 
 
 def precedence(about: Rumour | Member) -> tuple[int, int, int]:
-    """Return what orders two claims about one member: the greater wins."""
+    """Return the sort key of a claim about a member: the greater wins."""
     return (about.life, about.incarnation, _RANK[about.state])
 
 
 def is_here(member: Member) -> bool:
     """Return whether a member counts as present: it is probed, helps, and is in the digest."""
-    return member.state in _HERE
+    return member.state in _PRESENT_STATES
 
 
 def rumour_of(member: Member, *, as_alive: bool = False) -> Rumour:
-    """Return what we would say of a member.
+    """Build the rumour that describes a member's current state.
 
-    With `as_alive` a suspicion is left out: whoever does not know the member learns where it is.
+    With `as_alive` a suspicion is omitted, so that a node that does not know the member learns its
+    address.
     """
     if member.state is MemberState.ALIVE or (as_alive and is_here(member)):
         return Rumour(
@@ -103,16 +104,19 @@ def rumour_of(member: Member, *, as_alive: bool = False) -> Rumour:
 
 
 def is_daemon_down(member: Member) -> bool:
-    """Return whether a dead member's kernel was found to run on without its daemon.
+    """Return whether a dead member's host is still up, with only its daemon stopped.
 
-    This node's own finding counts, and what was said of it where it has none.
+    Uses this node's own probe result or, if there is none, the reported one.
     """
-    own = member.seen if member.seen is not ReachKind.ANSWERED else None
-    return member.state is MemberState.DEAD and (own or member.heard_reach) is ReachKind.REFUSED
+    local_result = member.seen if member.seen is not ReachKind.ANSWERED else None
+    return (
+        member.state is MemberState.DEAD
+        and (local_result or member.heard_reach) is ReachKind.REFUSED
+    )
 
 
 def announced(member: Member) -> tuple[MemberState, int, str, int]:
-    """Return what of a member is announced (`MemberChanged`) when it changes."""
+    """Return the fields of a member whose change triggers `MemberChanged`."""
     return (member.state, member.life, member.address, member.gossip_port)
 
 

@@ -1,11 +1,11 @@
-"""Suspicions of members: how they begin, are confirmed or refuted, and end in a verdict.
+"""Implements SWIM suspicion: a suspect is verified, then refutes or is declared failed.
 
-A suspicion has an accuser whose own probes failed. The *witnesses* of a member (the next living
-members on the ring of ids) are told at once and probe it themselves; each that gets no answer
-becomes an accuser too, and shortens the time that the suspect has to refute. Only witnesses use
-that short time. Before a verdict the suspect is pinged once more, and a direct answer outranks
-whatever others say. The verdict is STALLED if any accuser's TCP connect was accepted (the machine
-runs, the daemon does not), else DEAD.
+A suspicion starts with an accuser whose own probes failed. The member's *witnesses* (the next live
+members on the ring of ids) are notified immediately and probe it themselves. Each one that gets no
+response becomes an accuser too, which shortens the time that the suspect has to refute. Only
+witnesses use the shortened timeout. Before the verdict the suspect is pinged again, and a direct
+response outranks all reports. The verdict is STALLED if any accuser's TCP connect was accepted (the
+host runs, but the daemon does not respond), and otherwise DEAD.
 """
 
 from __future__ import annotations
@@ -42,33 +42,33 @@ __all__ = ["SUSPICION", "VERIFY", "Suspicions", "suspicion_timeout_s"]
 SUSPICION: Final = "suspicion"
 VERIFY: Final = "verify"
 ACCUSERS_MAX: Final = 16  # counted of one suspicion
-REACH_TOLD_S: Final = 2.5  # so long it is what a probe without any answer has found
-REACH_KEPT_S: Final = 1.0  # a kernel's answer older than this is asked for again
+REACH_TOLD_S: Final = 2.5  # how long a TCP probe result stands in for a missing one
+REACH_KEPT_S: Final = 1.0  # an older TCP probe result is refreshed
 SILENT_CHECKS: Final = 2  # of a stalled member's kernel, after which it counts as gone
-VOUCH_S: Final = 4.0  # a witness tells the others this often that a stalled member still speaks
-# Who is no witness of a stalled member hears little of it: it waits so much longer with a verdict.
+VOUCH_S: Final = 4.0  # interval at which a witness reports that a stalled member is heard
+# Nodes that are not witnesses rarely hear from a stalled member, so they wait this much longer.
 STALLED_SHARE: Final = 4.0
 
 
 @dataclass(slots=True)
 class Suspicion:
-    """One suspicion of one (life, incarnation) of a member.
+    """A suspicion of one (life, incarnation) of a member.
 
     Attributes:
-        life: See above.
-        incarnation: See above.
-        since_s: When it began, or was restarted.
-        is_witness: Whether this node is to look for itself, and may use the short time.
-        needed: How many must agree for the shortest time.
+        life: The suspect's boot number.
+        incarnation: The suspect's incarnation.
+        since_s: When the suspicion started or was restarted.
+        is_witness: Whether this node verifies it, and may use the short timeout.
+        needed: Confirmations needed for the shortest timeout.
         chances_left: Pings left before the verdict.
-        accusers: Who accuses first hand, and what its kernel probe found.
-        reach: What this node's own kernel probe found.
-        reach_at_s: When.
-        verify_left: Pings left of this node's own look; None: it does not look now.
-        verify_since_s: When that look began.
-        silent_checks: Of a stalled member, one after another.
-        word_at_s: When a stalled member last said anything, to this node or another witness.
-        vouched_at_s: When this node last told the other witnesses that it did.
+        accusers: The first-hand accusers, with their TCP probe results.
+        reach: This node's own TCP probe result.
+        reach_at_s: The time of that result.
+        verify_left: Pings left in this node's verification; None if it is not verifying.
+        verify_since_s: When the verification started.
+        silent_checks: Consecutive failed checks of a stalled member.
+        word_at_s: When this node or another witness last heard from a stalled member.
+        vouched_at_s: When this node last reported that to the other witnesses.
     """
 
     life: int
@@ -133,7 +133,7 @@ class Suspicions:
         if rumour.node_id == self._me:
             self._refute(rumour)
             return
-        if not is_own and self._is_doubtful(rumour, now_s):
+        if not is_own and self._is_unconfirmed_death(rumour, now_s):
             rumour = dataclasses.replace(rumour, state=MemberState.SUSPECT)
         change = self._roster.apply(rumour, now_s, is_direct=is_direct)
         if change is None:
@@ -144,7 +144,7 @@ class Suspicions:
                 self._confirm(rumour, rumour.accuser, now_s)
             return
         self._out.queue.put(rumour.node_id, encode_rumour(rumour))
-        self._follow(change, rumour, now_s)
+        self._on_state_change(change, rumour, now_s)
         if change.before is None or announced(change.before) != announced(change.after):
             self._out.add(MemberChanged(change.before, change.after))
 
@@ -159,17 +159,17 @@ class Suspicions:
 
     def watched(self) -> set[NodeId]:
         """Return the present members that this node is a witness of."""
-        found: set[NodeId] = set()
+        watched_ids: set[NodeId] = set()
         between = 0
         for node_id in self._roster.present_before(self._me):
-            found.add(node_id)
+            watched_ids.add(node_id)
             member = self._store.member(node_id)
             between += member is not None and member.state is MemberState.ALIVE
             if between == self._parameters.witnesses:
                 break
-        return found
+        return watched_ids
 
-    def _is_doubtful(self, rumour: Rumour, now_s: float) -> bool:
+    def _is_unconfirmed_death(self, rumour: Rumour, now_s: float) -> bool:
         """Return whether a reported death counts as a suspicion only.
 
         Either this node has just heard the member itself; or the report has no accuser (it comes
@@ -182,8 +182,8 @@ class Suspicions:
             return True
         return self._contacts.heard_within(rumour.node_id, self._parameters.contact_s, now_s)
 
-    def _follow(self, change: Change, rumour: Rumour, now_s: float) -> None:
-        """Do what a change of state asks for."""
+    def _on_state_change(self, change: Change, rumour: Rumour, now_s: float) -> None:
+        """Start or end a suspicion after a member's state changed."""
         before, after = change.before, change.after
         if before is not None and before.life < after.life:
             self._contacts.forget(after.node_id)
@@ -217,20 +217,20 @@ class Suspicions:
     def accuse(self, member: Member, reach: ReachKind | None, now_s: float) -> None:
         """Suspect a member after this node's own probe of it failed in every way."""
         suspicion = self._suspicions.get(member.node_id)
-        found = reach
-        if found is None and suspicion is not None and now_s - suspicion.reach_at_s < REACH_TOLD_S:
-            found = suspicion.reach  # its kernel has been asked, and answers later than a verdict
-        self.note(member, found or ReachKind.SILENT, now_s)
+        result = reach
+        if result is None and suspicion is not None and now_s - suspicion.reach_at_s < REACH_TOLD_S:
+            result = suspicion.reach  # its kernel has been asked, and answers later than a verdict
+        self.note(member, result or ReachKind.SILENT, now_s)
         if member.state is MemberState.ALIVE:
             self._counts.suspicions += 1
-            rumour = self._accusation(member, MemberState.SUSPECT, reach)
+            rumour = self._make_accusation(member, MemberState.SUSPECT, reach)
             self.apply(rumour, now_s, is_own=True)
             others, _ = self.witnesses(member.node_id)
             message = Verify(member.node_id, member.life, member.incarnation)
             for witness in others:
                 self._out.send_to_member(witness, message, (encode_rumour(rumour),))
         elif member.state is MemberState.SUSPECT and suspicion is not None:
-            self._agree(suspicion, member, reach, now_s)
+            self._join_accusers(suspicion, member, reach, now_s)
 
     def asked_to_verify(self, message: Verify, accuser: NodeId, now_s: float) -> None:
         """Probe a suspect as its witness, at the request of its accuser."""
@@ -240,7 +240,7 @@ class Suspicions:
         if (message.life, message.incarnation) != (member.life, member.incarnation):
             return
         if member.state is MemberState.ALIVE:
-            rumour = self._accusation(member, MemberState.SUSPECT, None)
+            rumour = self._make_accusation(member, MemberState.SUSPECT, None)
             self.apply(dataclasses.replace(rumour, accuser=accuser), now_s)
         suspicion = self._suspicions.get(message.target)
         member = self._store.member(message.target)
@@ -248,7 +248,7 @@ class Suspicions:
             return
         if not suspicion.is_witness:
             suspicion.is_witness = True
-            self._arm_end(message.target, suspicion, now_s)
+            self._arm_timeout(message.target, suspicion, now_s)
         if suspicion.verify_left is None and self._me not in suspicion.accusers:
             self._verify(suspicion, member, now_s)
 
@@ -268,7 +268,7 @@ class Suspicions:
         if accuser is not None:
             suspicion.accusers[accuser] = rumour.reach
         self._suspicions[member.node_id] = suspicion
-        self._arm_end(member.node_id, suspicion, now_s)
+        self._arm_timeout(member.node_id, suspicion, now_s)
         if is_witness and accuser != self._me:
             self._verify(suspicion, member, now_s)
 
@@ -288,9 +288,9 @@ class Suspicions:
         suspicion.accusers[accuser] = rumour.reach
         if len(suspicion.accusers) <= self._parameters.confirmations + 1:
             self._out.queue.put((rumour.node_id, accuser), encode_rumour(rumour))
-        self._arm_end(rumour.node_id, suspicion, now_s)
+        self._arm_timeout(rumour.node_id, suspicion, now_s)
 
-    def _agree(
+    def _join_accusers(
         self, suspicion: Suspicion, member: Member, reach: ReachKind | None, now_s: float
     ) -> None:
         """Become one more accuser, and tell the other witnesses."""
@@ -298,15 +298,15 @@ class Suspicions:
         if self._me in accusers and reach in (None, accusers[self._me]):
             return
         suspicion.accusers[self._me] = reach
-        item = encode_rumour(self._accusation(member, MemberState.SUSPECT, reach))
+        item = encode_rumour(self._make_accusation(member, MemberState.SUSPECT, reach))
         self._out.queue.put((member.node_id, self._me), item)
         others, _ = self.witnesses(member.node_id)
         for witness in others:
             self._out.send_to_member(witness, Gossip(), (item,))
-        self._arm_end(member.node_id, suspicion, now_s)
+        self._arm_timeout(member.node_id, suspicion, now_s)
 
-    def _arm_end(self, node_id: NodeId, suspicion: Suspicion, now_s: float) -> None:
-        """Arm the end of a suspicion by who agrees so far."""
+    def _arm_timeout(self, node_id: NodeId, suspicion: Suspicion, now_s: float) -> None:
+        """Arm the suspicion timeout according to the confirmations so far."""
         parameters = self._parameters
         timeout_s = parameters.suspicion_s * parameters.suspicion_factor
         if suspicion.is_witness:
@@ -323,7 +323,7 @@ class Suspicions:
             self._out.timers.disarm(SUSPICION, node_id)
             self._out.timers.disarm(VERIFY, node_id)
 
-    # ---- this node's own look at a suspect
+    # ---- verifying a suspect
 
     def _verify(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
         suspicion.verify_left = self._parameters.verify_pings
@@ -332,7 +332,7 @@ class Suspicions:
         self._verify_step(suspicion, member, now_s)
 
     def on_verify(self, node_id: NodeId, now_s: float) -> None:
-        """Continue the look at a suspect: ping again, or conclude."""
+        """Continue verifying a suspect: ping again, or conclude."""
         suspicion = self._suspicions.get(node_id)
         member = self._store.member(node_id)
         if suspicion is None or member is None or suspicion.verify_left is None:
@@ -348,7 +348,7 @@ class Suspicions:
         else:
             suspicion.verify_left = None
             self.note(member, suspicion.reach or ReachKind.SILENT, now_s)
-            self._agree(suspicion, member, suspicion.reach, now_s)
+            self._join_accusers(suspicion, member, suspicion.reach, now_s)
 
     def _verify_step(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
         assert suspicion.verify_left is not None, "a look has pings left"
@@ -359,7 +359,7 @@ class Suspicions:
         self._out.arm(VERIFY, member.node_id, now_s + self._parameters.verify_gap_s)
 
     def found_reach(self, member: Member, reach: ReachKind, now_s: float) -> None:
-        """Note what the TCP connect to a member found."""
+        """Record the result of a TCP connect probe."""
         suspicion = self._suspicions.get(member.node_id)
         if suspicion is None:
             if not is_here(member):
@@ -372,7 +372,7 @@ class Suspicions:
                 self.heard_stalled(member, now_s)
         elif self._me in suspicion.accusers:
             self.note(member, reach, now_s)
-            self._agree(suspicion, member, reach, now_s)
+            self._join_accusers(suspicion, member, reach, now_s)
 
     # ---- stalled members
 
@@ -386,8 +386,8 @@ class Suspicions:
             suspicion.vouched_at_s = now_s
             others, _ = self.witnesses(member.node_id)
             for witness in others:
-                word = Ack(0, member.node_id, member.life, member.incarnation)
-                self._out.send_to_member(witness, word)
+                ack = Ack(0, member.node_id, member.life, member.incarnation)
+                self._out.send_to_member(witness, ack)
 
     def vouched(self, node_id: NodeId, life: int, now_s: float) -> None:
         """Note that a member has answered another node: it is alive, but this is no evidence."""
@@ -398,7 +398,7 @@ class Suspicions:
     # ---- verdicts
 
     def on_end(self, node_id: NodeId, now_s: float) -> None:
-        """Handle the end of a suspicion's time, or the next check of a stalled member."""
+        """Handle a suspicion timeout, or the next check of a stalled member."""
         suspicion = self._suspicions.get(node_id)
         member = self._store.member(node_id)
         if suspicion is None or member is None:
@@ -421,18 +421,18 @@ class Suspicions:
                 self._probe_reach(member)
             self._out.arm(SUSPICION, node_id, now_s + parameters.last_chance_gap_s)
         else:
-            self._declare(suspicion, member, now_s)
+            self._declare_failed(suspicion, member, now_s)
 
-    def _declare(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
+    def _declare_failed(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
         reaches = suspicion.reaches()
         if ReachKind.ACCEPTED in reaches and suspicion.reach is not ReachKind.REFUSED:
             self._counts.stalls += 1
-            rumour = self._accusation(member, MemberState.STALLED, ReachKind.ACCEPTED)
+            rumour = self._make_accusation(member, MemberState.STALLED, ReachKind.ACCEPTED)
         else:
             self._counts.deaths += 1
             is_refused = ReachKind.REFUSED in reaches
             reach = ReachKind.REFUSED if is_refused else ReachKind.SILENT
-            rumour = self._accusation(member, MemberState.DEAD, reach)
+            rumour = self._make_accusation(member, MemberState.DEAD, reach)
         self.apply(rumour, now_s, is_own=True)
 
     def _begin_stall(self, member: Member, now_s: float) -> None:
@@ -460,7 +460,7 @@ class Suspicions:
         if suspicion.silent_checks >= SILENT_CHECKS or lasted_s >= longest_s:
             self._counts.deaths += 1
             reach = suspicion.reach or ReachKind.ACCEPTED
-            self.apply(self._accusation(member, MemberState.DEAD, reach), now_s, is_own=True)
+            self.apply(self._make_accusation(member, MemberState.DEAD, reach), now_s, is_own=True)
             return
         self._ping(member)
         self._probe_reach(member)
@@ -482,10 +482,10 @@ class Suspicions:
                 continue
             if suspicion.verify_left is not None or suspicion.is_witness:
                 self._verify(suspicion, member, now_s)
-            self._arm_end(node_id, suspicion, now_s)
+            self._arm_timeout(node_id, suspicion, now_s)
 
     def note(self, member: Member, reach: ReachKind, now_s: float) -> None:
-        """Record what this node's own probes found of a member."""
+        """Record the result of this node's own probes of a member."""
         if self._evidence.note(member.node_id, member.life, reach, now_s):
             self._out.add(EvidenceChanged(self._evidence.number))
         known = self._store.member(member.node_id)
@@ -495,7 +495,7 @@ class Suspicions:
             if is_daemon_down(known) is not is_daemon_down(after):
                 self._out.add(MemberChanged(known, after))
 
-    # ---- inside
+    # ---- internals
 
     def _ping(self, member: Member) -> None:
         self._out.send_to_member(member, Ping(self._out.next_sequence(), member.node_id))
@@ -506,7 +506,9 @@ class Suspicions:
         deadline_s = self._parameters.reach_timeout_s
         self._out.add(ProbeReach(member.node_id, address_of(member), deadline_s, data))
 
-    def _accusation(self, member: Member, state: MemberState, reach: ReachKind | None) -> Rumour:
+    def _make_accusation(
+        self, member: Member, state: MemberState, reach: ReachKind | None
+    ) -> Rumour:
         return Rumour(
             member.node_id,
             member.life,

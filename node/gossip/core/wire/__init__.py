@@ -1,1 +1,1 @@
-"""Gossip's messages as bytes."""
+"""Defines gossip's wire format: messages, their encoding and their encryption."""

@@ -1,4 +1,4 @@
-"""Reads and writes small values as bytes, with a limit on every length.
+"""Provides the bounds-checked binary reader and writer that the gossip codecs use.
 
 The codecs of gossip (`datagrams`, `facts.packing`) share this writer and reader. Integers are
 big-endian or variable-length (7 bits a byte, low bits first); text and bytes are preceded by their
@@ -34,7 +34,7 @@ _FAMILIES: Final = {0: 0, 4: 4, 6: 16}  # family mark -> bytes of the address
 
 @dataclass(frozen=True, slots=True)
 class Malformed:
-    """What was to be decoded, or encoded, is not allowed; `reason` says why, for people."""
+    """The result for data that cannot be encoded or decoded; `reason` is a message for users."""
 
     reason: str
 

@@ -71,8 +71,8 @@ SIGNED_KEPT: Final = 2_048  # senders: one in a daemon, a whole cluster in a sim
 
 _U64_MAX: Final = 2**64 - 1
 _REACHES: Final = {0: None, **{reach.value: reach for reach in ReachKind}}
-_RUMOUR_MARK: Final = 1
-_PIECE_MARK: Final = 2
+_RUMOUR_TAG: Final = 1
+_PIECE_TAG: Final = 2
 _HASH_BYTES: Final = 8
 _BUCKETS: Final = struct.Struct(f">{BUCKETS}Q")
 _KINDS: Final = (
@@ -101,7 +101,7 @@ def encode(
 
     The caller keeps it within `DATAGRAM_BYTES_MAX`: without items every message does.
     """
-    header, signature = _signed(tag, sender)
+    header, signature = _encode_header(tag, sender)
     writer = Writer()
     writer.raw(header)
     writer.fixed(_KIND_OF[type(message)], 1)
@@ -117,7 +117,7 @@ def encode(
 
 
 @functools.lru_cache(SIGNED_KEPT)
-def _signed(tag: bytes, sender: Sender) -> tuple[bytes, bytes]:
+def _encode_header(tag: bytes, sender: Sender) -> tuple[bytes, bytes]:
     """Return the header of a sender's datagrams, and the sender as it follows."""
     header = Writer()
     header.fixed(FORM, 1)
@@ -128,8 +128,8 @@ def _signed(tag: bytes, sender: Sender) -> tuple[bytes, bytes]:
     body.uvarint(sender.incarnation)
     body.text(sender.name, NAME_BYTES_MAX)
     _write_address(body, sender.address)
-    signature = body.take()
-    return header.take(), bytes((len(signature),)) + signature
+    sender_block = body.take()
+    return header.take(), bytes((len(sender_block),)) + sender_block
 
 
 def encode_rumour(rumour: Rumour) -> bytes:
@@ -147,13 +147,13 @@ def encode_rumour(rumour: Rumour) -> bytes:
         _write_id(writer, rumour.accuser)
         writer.fixed(rumour.reach.value if rumour.reach is not None else 0, 1)
     body = writer.take()
-    return bytes((_RUMOUR_MARK, len(body))) + body
+    return bytes((_RUMOUR_TAG, len(body))) + body
 
 
 def encode_piece(piece: FactPiece) -> bytes:
     """Return a piece of a fact as an item of a datagram."""
     writer = Writer()
-    writer.fixed(_PIECE_MARK, 1)
+    writer.fixed(_PIECE_TAG, 1)
     writer.id(piece.key.node_id)
     writer.text(piece.key.name, FACT_NAME_BYTES_MAX)
     writer.fixed(piece.version.life, 8)
@@ -166,7 +166,7 @@ def encode_piece(piece: FactPiece) -> bytes:
 
 
 def decode(data: bytes) -> Datagram | Malformed:
-    """Return what a datagram says. Never raises, and builds nothing larger than the datagram."""
+    """Decode a datagram. Never raises, and allocates nothing larger than the datagram."""
     if len(data) > DATAGRAM_BYTES_MAX:
         return Malformed(f"{len(data)} bytes where the limit is {DATAGRAM_BYTES_MAX}")
     datagram = _decode(data)
@@ -176,7 +176,7 @@ def decode(data: bytes) -> Datagram | Malformed:
 
 
 def decode_streamed(data: bytes) -> Datagram | Malformed:
-    """Return what a message of a stream says; as `decode`, with the limit of streams."""
+    """Decode a TCP message; like `decode`, with the larger size limit of streams."""
     if len(data) > STREAM_MESSAGE_BYTES_MAX:
         return Malformed(f"{len(data)} bytes where the limit is {STREAM_MESSAGE_BYTES_MAX}")
     return _decode(data)
@@ -197,7 +197,7 @@ def _read(reader: Reader) -> Datagram:
     kind = reader.fixed(1)
     if kind >= len(_KINDS):
         raise WireError(f"there is no message of kind {kind}")
-    sender = _sender(start, reader.raw(reader.fixed(1)))
+    sender = _decode_sender(start, reader.raw(reader.fixed(1)))
     digest = reader.fixed(_HASH_BYTES)
     message = _read_body(_KINDS[kind], reader)
     items: list[Rumour | FactPiece] = []
@@ -254,7 +254,9 @@ def _read_body(kind: type[Message], reader: Reader) -> Message:
     if kind is NotMe:
         return NotMe(reader.fixed(4))
     if kind is Verify:
-        return Verify(NodeId(reader.id()), _life(reader), reader.uvarint(INCARNATION_MAX))
+        return Verify(
+            NodeId(reader.id()), _read_boot_number(reader), reader.uvarint(INCARNATION_MAX)
+        )
     if kind is Behind:
         return Behind()
     if kind is Pull:
@@ -300,7 +302,7 @@ def _read_entries(reader: Reader, count_max: int) -> tuple[MemberEntry, ...]:
     return tuple(
         MemberEntry(
             NodeId(reader.id()),
-            _life(reader),
+            _read_boot_number(reader),
             reader.uvarint(INCARNATION_MAX),
             reader.fixed(_HASH_BYTES),
         )
@@ -327,7 +329,7 @@ def _read_facts(reader: Reader) -> SyncFacts:
     ranges = tuple(
         FactRange(
             NodeId(reader.id()),
-            _life(reader),
+            _read_boot_number(reader),
             reader.fixed(_HASH_BYTES),
             reader.fixed(_HASH_BYTES),
             tuple(
@@ -342,15 +344,15 @@ def _read_facts(reader: Reader) -> SyncFacts:
 
 def _read_item(reader: Reader) -> Rumour | FactPiece:
     mark = reader.fixed(1)
-    if mark == _RUMOUR_MARK:
-        return _rumour(reader.raw(reader.fixed(1)))
-    if mark == _PIECE_MARK:
+    if mark == _RUMOUR_TAG:
+        return _decode_rumour(reader.raw(reader.fixed(1)))
+    if mark == _PIECE_TAG:
         return _read_piece(reader)
     raise WireError(f"there is no item of mark {mark}")
 
 
 @functools.lru_cache(CACHE_ITEMS_MAX)
-def _rumour(body: bytes) -> Rumour:
+def _decode_rumour(body: bytes) -> Rumour:
     reader = Reader(body)
     rumour = _read_rumour(reader)
     reader.end()
@@ -358,12 +360,12 @@ def _rumour(body: bytes) -> Rumour:
 
 
 @functools.lru_cache(CACHE_ITEMS_MAX)
-def _sender(start: bytes, rest: bytes) -> Sender:
-    """Return who signed; `start` is node id and life, `rest` what follows."""
+def _decode_sender(start: bytes, rest: bytes) -> Sender:
+    """Decode the sender; `start` holds the node id and boot number, `rest` the sender block."""
     reader = Reader(start + rest)
     sender = Sender(
         NodeId(reader.id()),
-        _life(reader),
+        _read_boot_number(reader),
         reader.uvarint(INCARNATION_MAX),
         reader.text(NAME_BYTES_MAX),
         _read_address(reader),
@@ -373,7 +375,7 @@ def _sender(start: bytes, rest: bytes) -> Sender:
 
 
 def _read_rumour(reader: Reader) -> Rumour:
-    node_id, life = NodeId(reader.id()), _life(reader)
+    node_id, life = NodeId(reader.id()), _read_boot_number(reader)
     incarnation = reader.uvarint(INCARNATION_MAX)
     state = reader.fixed(1)
     if state >= len(SPREAD_STATES):
@@ -398,7 +400,7 @@ def _read_rumour(reader: Reader) -> Rumour:
 
 def _read_piece(reader: Reader) -> FactPiece:
     key = FactKey(NodeId(reader.id()), reader.text(FACT_NAME_BYTES_MAX))
-    version = FactVersion(_life(reader), reader.uvarint(_U64_MAX))
+    version = FactVersion(_read_boot_number(reader), reader.uvarint(_U64_MAX))
     index, count = reader.fixed(1), reader.fixed(1)
     if count == 0 and index == 0:
         return FactPiece(key, version, 0, 1, None)
@@ -436,7 +438,7 @@ def _read_address(reader: Reader) -> Address:
     return Address(host, port)
 
 
-def _life(reader: Reader) -> int:
+def _read_boot_number(reader: Reader) -> int:
     life = reader.fixed(8)
     if not 0 < life <= LIFE_MAX:
         raise WireError(f"{life} is no life")

@@ -1,7 +1,7 @@
-"""The messages that nodes send one another in gossip, as values.
+"""Defines the message types of the gossip protocol.
 
-`datagrams` encodes them. A datagram carries one message, the digest of what its sender knows, and
-items (rumours, pieces of facts) that ride along.
+`datagrams` encodes them. A datagram carries one message, the digest of its sender's state, and
+piggybacked items (membership updates and fragments of facts).
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Sender:
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """Are you there? Answered by an `Ack` with the same sequence.
+    """A direct probe, answered by an `Ack` with the same sequence.
 
     `target` is the member it is meant for; None: any node at this address (a seed). Another member
     answers `NotMe`.
@@ -73,7 +73,7 @@ class Ping:
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """I am; or, when `about` is given, a helper's word that this member answered it.
+    """The response to a `Ping`; with `about`, a helper's report that this member responded.
 
     `life` and `incarnation` are then those that the member gave to the helper.
     """
@@ -86,7 +86,7 @@ class Ack:
 
 @dataclass(frozen=True, slots=True)
 class PingRequest:
-    """Ping `target` at `address` for me, and pass its answer on with this sequence."""
+    """A request to probe `target` at `address` and relay its ack with this sequence."""
 
     sequence: int
     target: NodeId
@@ -95,21 +95,21 @@ class PingRequest:
 
 @dataclass(frozen=True, slots=True)
 class Nack:
-    """A helper's word that it lives, and that the target of a `PingRequest` has not answered."""
+    """A helper's report that the target of a `PingRequest` has not responded."""
 
     sequence: int
 
 
 @dataclass(frozen=True, slots=True)
 class NotMe:
-    """The member that was pinged with this sequence is not here: this address is another's."""
+    """The response to a `Ping` for another member: a different node now has this address."""
 
     sequence: int
 
 
 @dataclass(frozen=True, slots=True)
 class Verify:
-    """You are a witness of this member, and I suspect it: look now."""
+    """A request to a witness to probe a suspected member immediately."""
 
     target: NodeId
     life: int
@@ -118,12 +118,12 @@ class Verify:
 
 @dataclass(frozen=True, slots=True)
 class Behind:
-    """You lack more than datagrams should carry: pull it on a stream."""
+    """Tells a peer that it lacks too much state for datagrams and should pull over TCP."""
 
 
 @dataclass(frozen=True, slots=True)
 class Gossip:
-    """Nothing but the items that ride along."""
+    """A message that only carries piggybacked items."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,7 +179,7 @@ class SyncFacts:
 
 @dataclass(frozen=True, slots=True)
 class Pull:
-    """On a stream: send me what I lack of the members whose id is above `after`.
+    """A TCP request for the missing state of the members whose id is above `after`.
 
     `entries`: all present ones there that I know, at most `PULL_ENTRIES_MAX`; none at a join.
     """
@@ -190,7 +190,7 @@ class Pull:
 
 @dataclass(frozen=True, slots=True)
 class PullAnswer:
-    """On a stream: as items, what you lack of the members up to `until`; None: that was all."""
+    """One chunk of a pull, covering the members up to `until`; None marks the last chunk."""
 
     until: NodeId | None
 
@@ -238,5 +238,5 @@ class Datagram:
 
 
 def cluster_tag(cluster_id: ClusterId) -> bytes:
-    """Return the 8 bytes by which datagrams of another cluster are told and dropped."""
+    """Return the 8-byte tag that identifies a cluster's datagrams; others are dropped."""
     return hashlib.blake2b(cluster_id.encode(), digest_size=8).digest()

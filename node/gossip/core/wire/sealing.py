@@ -59,14 +59,14 @@ _MASK: Final = (1 << WINDOW) - 1
 
 
 class Opened(NamedTuple):
-    """A message that opened, and the id of the key that its sender seals with by itself."""
+    """A decrypted message, and the id of its sender's primary key."""
 
     plain: bytes
     primary: int
 
 
 @dataclass(slots=True)
-class _Window:
+class _ReplayWindow:
     """Which counters of one sender were seen: bit n of `seen` is `highest` - n."""
 
     life: int
@@ -87,7 +87,7 @@ class _Window:
 
 
 class Sealer:
-    """Seals what one node sends in one life, and opens what it receives. For one thread."""
+    """Encrypts (seals) and decrypts (opens) messages for one daemon boot. Not thread-safe."""
 
     def __init__(self, cluster_id: ClusterId, keys: Iterable[GossipKey]) -> None:
         """Make a sealer.
@@ -101,15 +101,15 @@ class Sealer:
         self._keys: dict[int, bytes] = {}
         self._primary = 0
         self._ciphers: OrderedDict[tuple[int, bytes], AESGCM] = OrderedDict()
-        self._windows: OrderedDict[bytes, _Window] = OrderedDict()
+        self._windows: OrderedDict[bytes, _ReplayWindow] = OrderedDict()
         self.set_keyring(keys)
 
     def set_keyring(self, keys: Iterable[GossipKey]) -> None:
-        """Seal with the primary one of these keys from now on, and open with all of them.
+        """Encrypt with the primary key from now on, and decrypt with any of these keys.
 
         Raises:
-            InvalidRequest: Not exactly one is primary, there are too many, two share an id, or one
-                has not 32 bytes. The earlier keyring stays.
+            InvalidRequest: There is not exactly one primary key, there are too many keys, two share
+                an id, or one is not 32 bytes long. The previous keyring stays.
         """
         ring = list(keys)
         if not 0 < len(ring) <= KEYS_MAX or len({key.key_id for key in ring}) < len(ring):
@@ -141,10 +141,10 @@ class Sealer:
         cipher = self._cipher(used, header)
         if cipher is None:
             cipher = self._new_cipher(used, header)
-            self._remember(used, header, cipher)
+            self._cache_cipher(used, header, cipher)
         nonce = salt + self._counter.to_bytes(8, "big")
         prefix = _PREFIX.pack(used, self._primary, self._counter, salt)
-        sealed = cipher.encrypt(nonce, plain[HEADER_BYTES:], self._associated(header, prefix))
+        sealed = cipher.encrypt(nonce, plain[HEADER_BYTES:], self._associated_data(header, prefix))
         return header + prefix + sealed
 
     def open(self, sealed: bytes) -> Opened | Malformed:
@@ -162,16 +162,16 @@ class Sealer:
         cipher = known or self._new_cipher(key_id, header)
         nonce = salt + counter.to_bytes(8, "big")
         try:
-            plain = cipher.decrypt(nonce, sealed[body_at:], self._associated(header, prefix))
+            plain = cipher.decrypt(nonce, sealed[body_at:], self._associated_data(header, prefix))
         except InvalidTag:
             return Malformed("its seal is broken")
-        if known is None:  # only now: strangers take no room
-            self._remember(key_id, header, cipher)
+        if known is None:  # cache only after authentication, so forged senders use no memory
+            self._cache_cipher(key_id, header, cipher)
         if not self._is_new(header, counter):
             return Malformed("it was received before")
         return Opened(bytes((FORM,)) + header[1:] + plain, primary)
 
-    def _associated(self, header: bytes, prefix: bytes) -> bytes:
+    def _associated_data(self, header: bytes, prefix: bytes) -> bytes:
         return self._cluster + header + prefix[:_KEY_IDS_BYTES]
 
     def _cipher(self, key_id: int, header: bytes) -> AESGCM | None:
@@ -186,7 +186,7 @@ class Sealer:
         kdf = HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=self._cluster, info=info)
         return AESGCM(kdf.derive(self._keys[key_id]))
 
-    def _remember(self, key_id: int, header: bytes, cipher: AESGCM) -> None:
+    def _cache_cipher(self, key_id: int, header: bytes, cipher: AESGCM) -> None:
         while len(self._ciphers) >= SENDERS_MAX:
             self._ciphers.popitem(last=False)
         self._ciphers[(key_id, header)] = cipher
@@ -197,6 +197,6 @@ class Sealer:
         if window is None or window.life < life:
             while window is None and len(self._windows) >= SENDERS_MAX:
                 self._windows.popitem(last=False)
-            window = self._windows[sender] = _Window(life)
+            window = self._windows[sender] = _ReplayWindow(life)
         self._windows.move_to_end(sender)
         return window.life == life and window.take(counter)
