@@ -1,8 +1,8 @@
-"""What other programs import: the model of a dray cluster, its units, names and errors.
+"""The dray library: the cluster data model, units, names and errors.
 
-The heavier parts stay in modules of their own, so that importing `dray` costs milliseconds:
-`dray.compose` (the Compose loader), `dray.convert` (model and protobuf), `dray.tls` (channels and
-servers).
+Heavy modules are imported separately, so that importing `dray` takes only milliseconds:
+`dray.compose` (the Compose loader), `dray.convert` (model to protobuf and back) and `dray.tls`
+(gRPC channels and servers).
 """
 
 from dray.errors import DrayError, ErrorCode

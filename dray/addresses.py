@@ -1,7 +1,6 @@
 """Parses and writes addresses such as "10.0.0.1:7400" and "https://etcd1:2379".
 
-The only parser of such text, for flags, files and `DRAY_HOST`. Nothing is looked up: a host name
-stays a name.
+Flags, files and `DRAY_HOST` all use this parser. Host names are never resolved.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ class HostPort:
 
 @dataclass(frozen=True, slots=True, order=True)
 class ServiceUrl:
-    """Where a service such as etcd answers: an address, with TLS or without."""
+    """The URL of a service such as etcd: an address, with or without TLS."""
 
     address: HostPort
     is_tls: bool = False
@@ -66,7 +65,7 @@ class ServiceUrl:
 
 
 def parse_host(text: str) -> str:
-    """Return an IP address in its one spelling, or a host name in lower case.
+    """Return an IP address in canonical form, or a host name in lower case.
 
     Raises:
         InvalidRequest: Neither.
@@ -76,7 +75,7 @@ def parse_host(text: str) -> str:
     host = text.lower()
     looks_like_ip = re.fullmatch(r"[0-9.]+", host) is not None
     if len(host) > HOST_LENGTH_MAX or looks_like_ip or _HOST.fullmatch(host) is None:
-        raise InvalidRequest(f"{_shown(text)} is not an IP address or host name")
+        raise InvalidRequest(f"{_quote(text)} is not an IP address or host name")
     return host
 
 
@@ -90,16 +89,16 @@ def parse_host_port(text: str, default_port: int | None = None) -> HostPort:
     Raises:
         InvalidRequest: The text is something else.
     """
-    host, port = _split(text)
+    host, port = _split_host_port(text)
     if not port:
         if default_port is None:
-            raise InvalidRequest(f"{_shown(text)} has no port", hint="write it as ADDRESS:PORT")
+            raise InvalidRequest(f"{_quote(text)} has no port", hint="write it as ADDRESS:PORT")
         return HostPort(parse_host(host), default_port)
     if _PORT.fullmatch(port) is None or int(port) > _PORT_MAX:
-        raise InvalidRequest(f"{_shown(text)}: the port is not a number from 0 to {_PORT_MAX}")
+        raise InvalidRequest(f"{_quote(text)}: the port is not a number from 0 to {_PORT_MAX}")
     if not host:
         raise InvalidRequest(
-            f"{_shown(text)} has no address", hint=f"write it as 0.0.0.0:{port} for all addresses"
+            f"{_quote(text)} has no address", hint=f"write it as 0.0.0.0:{port} for all addresses"
         )
     return HostPort(parse_host(host), int(port))
 
@@ -111,11 +110,13 @@ def parse_host_ports(text: str, default_port: int | None = None) -> tuple[HostPo
         InvalidRequest: It is empty, longer than `ADDRESSES_MAX`, names one twice, or holds
             something else.
     """
-    return _unique(text, tuple(parse_host_port(part, default_port) for part in _parts(text)))
+    return _require_unique(
+        text, tuple(parse_host_port(part, default_port) for part in _split_list(text))
+    )
 
 
 def parse_service_url(text: str) -> ServiceUrl:
-    """Return where a service answers: "http://10.0.0.1:2379" or "https://name:2379".
+    """Parse a service URL: "http://10.0.0.1:2379" or "https://name:2379".
 
     Raises:
         InvalidRequest: The text is something else. It is not echoed when it holds a password.
@@ -123,7 +124,7 @@ def parse_service_url(text: str) -> ServiceUrl:
     scheme, separator, rest = text.partition("://")
     if not separator or scheme.lower() not in ("http", "https"):
         raise InvalidRequest(
-            f"{_shown(text)} is not a URL", hint="write it as http://HOST:PORT or https://HOST:PORT"
+            f"{_quote(text)} is not a URL", hint="write it as http://HOST:PORT or https://HOST:PORT"
         )
     if "@" in rest:
         raise InvalidRequest(
@@ -138,17 +139,17 @@ def parse_service_urls(text: str) -> tuple[ServiceUrl, ...]:
     Raises:
         InvalidRequest: As `parse_host_ports`, and when the list mixes both kinds.
     """
-    urls = _unique(text, tuple(parse_service_url(part) for part in _parts(text)))
+    urls = _require_unique(text, tuple(parse_service_url(part) for part in _split_list(text)))
     if len({url.is_tls for url in urls}) > 1:
-        raise InvalidRequest(f"{_shown(text)} mixes http and https", hint="use one of them")
+        raise InvalidRequest(f"{_quote(text)} mixes http and https", hint="use one of them")
     return urls
 
 
 def static_address_problem(told: str, pools: Iterable[tuple[str, str]]) -> str:
-    """Return why a container cannot be reached at an IPv4 address of a network; empty: it can.
+    """Return why a static IPv4 address is invalid in a network, or "" if it is valid.
 
     Args:
-        told: The address, as somebody wrote it.
+        told: The address, as a user wrote it.
         pools: Subnet (CIDR) and gateway of each pool of the network; the gateway is the subnet's
             first address where it is empty. Subnets that are malformed do not count.
     """
@@ -184,44 +185,44 @@ def is_ip(host: str) -> bool:
 
 
 def is_loopback(host: str) -> bool:
-    """Return whether nobody but this machine can reach a host: 127.0.0.0/8, ::1 or `localhost`."""
+    """Return whether a host is a loopback address: 127.0.0.0/8, ::1 or `localhost`."""
     if is_ip(host):
         return ipaddress.ip_address(host).is_loopback
     return host.lower().rstrip(".") == "localhost"  # RFC 6761, section 6.3
 
 
-def _split(text: str) -> tuple[str, str]:
+def _split_host_port(text: str) -> tuple[str, str]:
     """Return the parts before and after the last colon, brackets taken off; no port: empty."""
     if text.startswith("["):
         host, bracket, rest = text[1:].partition("]")
         if bracket and ":" in host and (not rest or rest.startswith(":")):
             return host, rest[1:]
-        raise InvalidRequest(f"{_shown(text)} is not an address", hint="write it as [::1]:PORT")
+        raise InvalidRequest(f"{_quote(text)} is not an address", hint="write it as [::1]:PORT")
     if is_ip(text):
         return text, ""
     host, _, port = text.rpartition(":") if ":" in text else (text, "", "")
     if ":" in host:
         raise InvalidRequest(
-            f"{_shown(text)} is not an address", hint="write an IPv6 address as [::1]:PORT"
+            f"{_quote(text)} is not an address", hint="write an IPv6 address as [::1]:PORT"
         )
     return host, port
 
 
-def _parts(text: str) -> list[str]:
+def _split_list(text: str) -> list[str]:
     parts = [part.strip() for part in text.split(",", ADDRESSES_MAX)]
     if len(parts) > ADDRESSES_MAX:
         raise InvalidRequest(f"a list of more than {ADDRESSES_MAX} addresses")
     if not all(parts):
-        raise InvalidRequest(f"{_shown(text)} contains an empty address")
+        raise InvalidRequest(f"{_quote(text)} contains an empty address")
     return parts
 
 
-def _unique(text: str, values: tuple[_T, ...]) -> tuple[_T, ...]:
+def _require_unique(text: str, values: tuple[_T, ...]) -> tuple[_T, ...]:
     if len(set(values)) != len(values):
-        raise InvalidRequest(f"{_shown(text)} contains one address twice")
+        raise InvalidRequest(f"{_quote(text)} contains one address twice")
     return values
 
 
-def _shown(text: str) -> str:
-    """Return a text as a message quotes it, shortened."""
+def _quote(text: str) -> str:
+    """Quote and truncate a string for an error message."""
     return repr(text if len(text) <= _SHOWN_LENGTH_MAX else text[:_SHOWN_LENGTH_MAX] + "…")

@@ -1,4 +1,4 @@
-"""Writes small files so that a power cut leaves the old content or the new one."""
+"""Writes small files atomically: a power failure leaves either the old or the new content."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def write_file(path: Path, data: bytes, mode: int = 0o600, *, is_lasting: bool =
     Raises:
         DrayError: The disk is full or broken (retryable). The old content stays.
     """
-    with _replacing(path, is_lasting=is_lasting) as partial:
+    with _atomic_replace(path, is_lasting=is_lasting) as partial:
         descriptor = os.open(partial, os.O_CREAT | os.O_WRONLY | os.O_TRUNC | os.O_CLOEXEC, mode)
         with os.fdopen(descriptor, "wb") as file:
             os.fchmod(descriptor, mode)  # regardless of the umask and of a leftover's mode
@@ -35,25 +35,25 @@ def write_file(path: Path, data: bytes, mode: int = 0o600, *, is_lasting: bool =
 
 
 def link_file(path: Path, target: Path) -> None:
-    """Make a symbolic link in place of whatever file has its name, as atomically as `write_file`.
+    """Atomically replace `path` with a symbolic link to `target`.
 
     Raises:
         DrayError: The disk is full or broken (retryable). The old file stays.
     """
-    with _replacing(path, is_lasting=True) as partial:
+    with _atomic_replace(path, is_lasting=True) as partial:
         partial.unlink(missing_ok=True)
         partial.symlink_to(target.name if target.parent == path.parent else target.absolute())
 
 
 @contextlib.contextmanager
-def _replacing(path: Path, *, is_lasting: bool) -> Iterator[Path]:
-    """Yield the name of a file that takes another one's place when the block ends."""
+def _atomic_replace(path: Path, *, is_lasting: bool) -> Iterator[Path]:
+    """Yield a temporary path that is renamed to `path` when the block exits."""
     partial = path.with_name(f".{path.name}.new")
     try:
         yield partial
         os.replace(partial, path)
         if is_lasting:
-            _sync_folder(path.parent)
+            _sync_directory(path.parent)
     except OSError as error:
         with contextlib.suppress(OSError):  # on a full disk it takes the space that others need
             partial.unlink(missing_ok=True)
@@ -66,8 +66,8 @@ def _replacing(path: Path, *, is_lasting: bool) -> Iterator[Path]:
         ) from error
 
 
-def _sync_folder(path: Path) -> None:
-    """Sync a folder, so that a rename in it survives a power cut."""
+def _sync_directory(path: Path) -> None:
+    """Sync a directory, so that a rename in it survives a power cut."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

@@ -1,7 +1,7 @@
-"""The library's only access to clocks, and a clock for tests.
+"""Defines the `Clock` interface, the system clock, and a manual clock for tests.
 
-Three clocks, never mixed: `monotonic_s` for durations and deadlines, `boottime_s` for grants that
-must run out although the machine was suspended, `unix_s` for what people read.
+Three clocks are never mixed: `monotonic_s` for durations and deadlines, `boottime_s` for leases
+that must expire even while the host is suspended, `unix_s` for timestamps.
 """
 
 from __future__ import annotations
@@ -14,23 +14,23 @@ from typing import Final, Protocol
 
 __all__ = ["Clock", "ManualClock", "SystemClock", "in_step_s", "sleep_in_step"]
 
-STEP_S: Final = 0.25  # between the times at which loops wake that may do so together
+STEP_S: Final = 0.25  # grid on which the wake-ups of polling loops are aligned
 _SETTLE_TURNS: Final = 20  # turns of the event loop that woken tasks get before time moves on
 
 
 class Clock(Protocol):
-    """Where adapters read the time and wait; an argument, so that tests decide it."""
+    """The source of time and sleeps, passed as an argument so that tests control it."""
 
     def monotonic_s(self) -> float:
         """Return seconds from an arbitrary start; never goes back, stands still in a suspend."""
         ...
 
     def boottime_s(self) -> float:
-        """Return seconds since the machine booted; counts a suspend as well."""
+        """Return seconds since the host booted; counts a suspend as well."""
         ...
 
     def unix_s(self) -> float:
-        """Return seconds since 1970; jumps when somebody sets the clock."""
+        """Return seconds since 1970; jumps when a user sets the clock."""
         ...
 
     async def sleep(self, duration_s: float) -> None:
@@ -39,10 +39,9 @@ class Clock(Protocol):
 
 
 def in_step_s(now_s: float, pause_s: float) -> float:
-    """Return about `pause_s`: up to a time at which other loops wake as well.
+    """Return about `pause_s`, adjusted so that polling loops wake at the same moment.
 
-    For loops that look at something now and then. Twenty of them that wake one by one cost several
-    times as much as together.
+    Twenty loops that wake separately cost several times as much as twenty that wake together.
 
     Args:
         now_s: Monotonic time.
@@ -58,7 +57,7 @@ async def sleep_in_step(clock: Clock, pause_s: float) -> None:
 
 
 class SystemClock:
-    """The machine's own clocks."""
+    """The real clocks of the host."""
 
     def monotonic_s(self) -> float:
         """Return CLOCK_MONOTONIC."""
@@ -127,20 +126,20 @@ class ManualClock:
         await future
 
     async def advance(self, duration_s: float) -> None:
-        """Let time pass, wake who is due on the way, and let them run until they wait again."""
+        """Advance time, waking each sleeper that is due and letting it run until it blocks."""
         assert duration_s >= 0, duration_s
         end_at_s = self._monotonic_s + duration_s
         await self._settle()
         while self._sleepers and self._sleepers[0][0] <= end_at_s:
             due_at_s, _, future = heapq.heappop(self._sleepers)
-            self._pass_until(due_at_s)
+            self._advance_to(due_at_s)
             if not future.done():
                 future.set_result(None)
                 await self._settle()
-        self._pass_until(end_at_s)
+        self._advance_to(end_at_s)
 
     def suspend(self, duration_s: float) -> None:
-        """Let the machine sleep: all clocks but the monotonic one go on, nobody runs."""
+        """Simulate a suspend: all clocks but the monotonic one advance, and no task runs."""
         self._boottime_s += duration_s
         self._unix_s += duration_s
 
@@ -148,7 +147,7 @@ class ManualClock:
         """Set the wall clock, as an operator or NTP would."""
         self._unix_s = unix_s
 
-    def _pass_until(self, monotonic_s: float) -> None:
+    def _advance_to(self, monotonic_s: float) -> None:
         duration_s = monotonic_s - self._monotonic_s
         self._monotonic_s = monotonic_s  # exactly, so that sleepers meet their own deadline
         self._boottime_s += duration_s

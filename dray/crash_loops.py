@@ -1,9 +1,8 @@
 """Decides when a task is in a crash loop, and how long it is watched after a crash. Pure.
 
-A node records how long the last containers of a task ran that ended early one after another
-(`short_runs_s`): by an exit, an OOM kill or a failed health check. The task counts as stable again
-once its container has clearly outlasted those runs. Until then it is in a crash loop if there were
-`LOOP_RUNS` of them.
+A node records the durations of a task's consecutive short runs (`short_runs_s`), which ended in an
+exit, an OOM kill or a failed health check. The task is stable again once its container has clearly
+outlasted those runs. Until then it is in a crash loop if there were `LOOP_RUNS` of them.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from dray.model import AttemptReport, AttemptState
 __all__ = ["LOOP_RUNS", "after_run", "is_looping", "restart_count", "stable_after_s"]
 
 LOOP_RUNS: Final = 3
-SHORT_RUN_MAX_S: Final = 600.0  # Kubernetes resets its back-off after the same time
+SHORT_RUN_MAX_S: Final = 600.0  # Kubernetes resets its backoff after the same time
 # Workers exit with 0 on purpose after some minutes of work, to free their memory.
 SHORT_SUCCESS_MAX_S: Final = 60.0
 STARTUP_CRASH_MAX_S: Final = 30.0  # a single crash after a longer run is not watched

@@ -1,6 +1,6 @@
-"""Says how much of a disk stays free where all is well.
+"""Defines the minimum free disk space of a healthy node.
 
-Below that a node takes no new tasks, and nothing of dray's own fills a disk so far.
+Below it a node accepts no new tasks, and dray's own data never fills a disk that far.
 """
 
 from __future__ import annotations

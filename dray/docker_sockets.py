@@ -1,7 +1,7 @@
-"""Finds Docker's socket among the mounts of a container, and puts the cluster's in its place.
+"""Replaces a container's Docker socket mount with the cluster's Docker API socket.
 
-The node does it when it makes a container, so that what is stored stays what the file says. The
-scheduler asks here which containers have access to the API in the name of who applied them.
+The node substitutes it at container creation, so the stored spec still matches the Compose file.
+The scheduler uses this module to find containers that call the API as the user who deployed them.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ __all__ = [
 
 ALL_CALLS: Final = "docker.sock"
 QUESTIONS: Final = "docker-questions.sock"
-"""Names of the cluster's sockets in the node's folder in memory."""
+"""File names of the full-access and read-only sockets in the node's runtime directory."""
 
-_FOLDERS: Final = frozenset({"/run", "/var/run"})
+_SOCKET_DIRECTORIES: Final = frozenset({"/run", "/var/run"})
 _SOCKETS: Final = frozenset(
-    {*(f"{each}/{ALL_CALLS}" for each in _FOLDERS), "/run/dray/docker.sock"}
+    {*(f"{directory}/{ALL_CALLS}" for directory in _SOCKET_DIRECTORIES), "/run/dray/docker.sock"}
 )
-_SHARED: Final = frozenset({"shared", "rshared"})
+_SHARED_PROPAGATIONS: Final = frozenset({"shared", "rshared"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class Access:
     """What a container may do through the cluster's socket.
 
     Attributes:
-        is_read_only: It may only ask.
+        is_read_only: It may only make read requests.
     """
 
     is_read_only: bool
@@ -46,11 +46,11 @@ class Access:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSockets:
-    """Where Docker's API of the cluster is served on a node.
+    """The paths at which a node serves the cluster's Docker API.
 
     Attributes:
-        all_calls: Socket that carries out everything.
-        questions: Socket that refuses what changes something.
+        all_calls: The full-access socket.
+        questions: The read-only socket.
     """
 
     all_calls: str
@@ -68,10 +68,10 @@ def reaches_docker(container: ContainerSpec) -> bool:
 
 def access_of(container: ContainerSpec) -> Access | None:
     """Return what a container may do; None: it has no access, or only to its node's engine."""
-    found = _socket_mounts(container)
-    if not found or container.engine_socket:
+    mounts = _socket_mounts(container)
+    if not mounts or container.engine_socket:
         return None
-    return Access(all(each.read_only for each in found))
+    return Access(all(mount.read_only for mount in mounts))
 
 
 def with_cluster(
@@ -82,41 +82,41 @@ def with_cluster(
     Args:
         mounts: Those of a container.
         sockets: What to mount.
-        in_folders: The engine's socket is in its usual folder: a mount needs a file below it, and
-            would make one on the node.
+        in_folders: The engine's socket is in its usual directory. Mounting over it needs an
+            existing file, and would otherwise create one on the node.
     """
-    found: list[Mount] = []
-    taken = {_plain(each.target) for each in mounts}
+    result: list[Mount] = []
+    taken = {_normalize(mount.target) for mount in mounts}
     for mount in mounts:
         if _is_socket(mount):
             mount = replace(mount, source=sockets.of(mount))
-        found.append(mount)
-        inside = posixpath.join(_plain(mount.target), ALL_CALLS)
+        result.append(mount)
+        inside = posixpath.join(_normalize(mount.target), ALL_CALLS)
         if in_folders and _has_socket(mount) and inside not in taken:
-            found.append(
+            result.append(
                 Mount(MountKind.BIND, sockets.of(mount), inside, read_only=mount.read_only)
             )
-    return tuple(found)
+    return tuple(result)
 
 
 def _socket_mounts(container: ContainerSpec) -> list[Mount]:
-    return [each for each in container.mounts if _is_socket(each) or _has_socket(each)]
+    return [mount for mount in container.mounts if _is_socket(mount) or _has_socket(mount)]
 
 
 def _is_socket(mount: Mount) -> bool:
-    return mount.kind is MountKind.BIND and _plain(mount.source) in _SOCKETS
+    return mount.kind is MountKind.BIND and _normalize(mount.source) in _SOCKETS
 
 
 def _has_socket(mount: Mount) -> bool:
-    """Return whether a mount is the folder with the socket.
+    """Return whether a mount is the directory that contains the socket.
 
-    A mount inside one that the node sees as well would change the node's own folder.
+    Shared propagation is excluded: a nested mount would change the node's own directory.
     """
-    if mount.kind is not MountKind.BIND or _plain(mount.source) not in _FOLDERS:
+    if mount.kind is not MountKind.BIND or _normalize(mount.source) not in _SOCKET_DIRECTORIES:
         return False
-    return mount.bind is None or mount.bind.propagation not in _SHARED
+    return mount.bind is None or mount.bind.propagation not in _SHARED_PROPAGATIONS
 
 
-def _plain(path: str) -> str:
-    """Return the one way to write an absolute path; `normpath` keeps two slashes at its start."""
+def _normalize(path: str) -> str:
+    """Normalize an absolute path; `normpath` alone keeps two leading slashes."""
     return "/" + posixpath.normpath(path).lstrip("/")

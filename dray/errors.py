@@ -1,6 +1,6 @@
-"""The errors that dray reports. Each tells its reader what to do next.
+"""Defines dray's exception classes and error codes.
 
-Three kinds of trouble are kept apart:
+There are three kinds of failure:
 
 1. A *bug* (a broken invariant) is an `assert` or an `InternalError`. Nobody handles it but a
    daemon's supervisor.
@@ -59,12 +59,12 @@ class ErrorCode(enum.Enum):
 
 
 class DrayError(Exception):
-    """A failure that a caller can read, sort and act on.
+    """A failure with a code, a message and a hint for the caller.
 
     Attributes:
         message: What is wrong, naming the object.
         code: The kind of failure.
-        retryable: Whether the same call may succeed later without anybody changing anything.
+        retryable: Whether the same call may succeed later without intervention.
         hint: The next step, or an empty string.
         context: Further facts by name (`node_id`, `field`, `revision` …), all text.
     """
@@ -101,7 +101,7 @@ class DrayError(Exception):
 
 
 class InvalidRequest(DrayError):
-    """What was asked is malformed or contradicts itself.
+    """The request is malformed or contradicts itself.
 
     Nothing was changed; a retry fails again.
     """
@@ -133,7 +133,7 @@ class FailedPrecondition(DrayError):
 class RevisionConflict(DrayError):
     """The object changed since the caller read it (`if_revision`).
 
-    Nothing was changed; read again, decide again.
+    Nothing was changed; read the object again before retrying.
     """
 
     code = ErrorCode.ABORTED
@@ -172,24 +172,24 @@ class Unavailable(DrayError):
 
 
 class DeadlineExceeded(DrayError):
-    """No answer came in time. Reads: nothing happened. Writes raise `AmbiguousWrite` instead."""
+    """A read timed out, without effect. Writes raise `AmbiguousWrite` instead."""
 
     code = ErrorCode.DEADLINE_EXCEEDED
     retryable = True
 
 
 class AmbiguousWrite(DrayError):
-    """A write was sent and its answer was lost: it may or may not have been applied.
+    """A write was sent and its response was lost: it may or may not have been applied.
 
-    Never retried blindly: the caller reads first, or repeats a write that is idempotent through its
-    compares.
+    Never retry blindly: read first, or retry only a write that its compare-and-swap conditions make
+    idempotent.
     """
 
     code = ErrorCode.DATA_LOSS
 
 
 class PeerMisbehaved(DrayError):
-    """A peer sent something that the protocol does not allow. The connection to it is given up."""
+    """A peer violated the protocol. The connection to it is closed."""
 
     code = ErrorCode.DATA_LOSS
 

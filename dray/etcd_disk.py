@@ -1,4 +1,4 @@
-"""Recognises a full disk under an etcd server, which ends then and cannot say so itself."""
+"""Detects that the local etcd's disk is full; etcd exits then and cannot report it."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ __all__ = [
     "is_etcd_disk_full",
 ]
 
-ETCD_FREE_BYTES_MIN: Final = 64_000_000  # etcd takes so much at once for its next log
+ETCD_FREE_BYTES_MIN: Final = 64_000_000  # etcd preallocates this much for its next WAL segment
 
 
 def is_etcd_disk_full(folder: str = "") -> bool:
-    """Return whether etcd on this machine lacks room; without its folder there is none.
+    """Return whether the local etcd lacks disk space; False if its directory does not exist.
 
     Args:
-        folder: Of its data; empty: where `dray init` or a package has put it.
+        folder: Its data directory; empty: the defaults of `dray init` and of distribution packages.
     """
     if not folder:
         return is_etcd_disk_full(OWN_FOLDER) or is_etcd_disk_full(ETCD_FOLDER)
@@ -33,5 +33,5 @@ def is_etcd_disk_full(folder: str = "") -> bool:
 
 
 def full_etcd_disk() -> str:
-    """Return the name of this machine if etcd on it lacks room; else an empty text."""
+    """Return this host's name if its etcd lacks disk space, otherwise ""."""
     return platform.node() if is_etcd_disk_full() else ""

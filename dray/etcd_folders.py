@@ -1,4 +1,4 @@
-"""The folders that etcd keeps its data in, which pure modules may name."""
+"""Defines the default etcd data directories, in a module that pure code may import."""
 
 from __future__ import annotations
 
@@ -7,4 +7,4 @@ from typing import Final
 __all__ = ["ETCD_FOLDER", "OWN_FOLDER"]
 
 ETCD_FOLDER: Final = "/var/lib/etcd"  # of Debian's package, and of most guides
-OWN_FOLDER: Final = "/var/lib/dray/manager/etcd"  # where dray runs etcd itself
+OWN_FOLDER: Final = "/var/lib/dray/manager/etcd"  # managed etcd

@@ -1,4 +1,4 @@
-"""Reads files from the disk, with limits."""
+"""Reads files and pipes for the Compose loader, with size limits."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class DiskFiles:
             ) from error
 
     def exists(self, path: str) -> bool:
-        """Return whether there is a file or folder of that name; False when that is hidden."""
+        """Return whether there is a file or directory of that name; False when that is hidden."""
         return os.path.exists(path)
 
 

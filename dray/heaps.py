@@ -1,4 +1,4 @@
-"""Limits the heaps of a daemon's threads, and gives back what imports have used for a moment."""
+"""Reduces daemon memory use: limits glibc's malloc arenas and trims freed memory."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ HEAPS_MAX: Final = 2
 
 
 def limit_heaps() -> None:
-    """Limit glibc's heaps: by default each worker thread grows its own and never shrinks it.
+    """Limit glibc's arenas: by default each worker thread grows its own and never shrinks it.
 
     The threads seldom allocate at the same time, because Python code runs in one at a time. With
     another C library nothing happens.

@@ -1,4 +1,4 @@
-"""Reads references of images: the registry, the one form, and those that `dray up` sends. Pure."""
+"""Parses and normalizes image references, and names the images that `dray up` uploads. Pure."""
 
 from __future__ import annotations
 
@@ -23,32 +23,32 @@ __all__ = [
 
 DOCKER_HUB: Final = "docker.io"  # the registry of references that name none
 LOOKUPS_MAX: Final = 100  # images in one `ImageQuery`
-_HUB_OF_OLD: Final = "index.docker.io"
+_LEGACY_HUB_HOST: Final = "index.docker.io"
 _DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
 _LONG_DIGEST: Final = re.compile(r"(sha256:[0-9a-f]{12})[0-9a-f]{52}")
 
-_SENT: Final = re.compile(r":(?:.*-)?dray-[0-9a-f]{12}$")
+_UPLOADED_TAG: Final = re.compile(r":(?:.*-)?dray-[0-9a-f]{12}$")
 _TAG_LENGTH_MAX: Final = 128
 _REFERENCE_LENGTH_MAX: Final = 1024  # more than a name of 255, a tag and a digest
 _NAME_LENGTH_MAX: Final = 255
 # [HOST[:PORT]/]NAME[:TAG][@DIGEST], by the grammar of Docker's package `reference`.
-_WORD: Final = r"[a-zA-Z0-9]+(?:-+[a-zA-Z0-9]+)*"
-_PART: Final = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
+_DOMAIN_COMPONENT: Final = r"[a-zA-Z0-9]+(?:-+[a-zA-Z0-9]+)*"
+_PATH_COMPONENT: Final = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
 _REFERENCE: Final = re.compile(
-    rf"((?:(?:{_WORD}(?:\.{_WORD})*|\[[0-9a-fA-F:]+\])(?::[0-9]+)?/)?{_PART}(?:/{_PART})*)"
+    rf"((?:(?:{_DOMAIN_COMPONENT}(?:\.{_DOMAIN_COMPONENT})*|\[[0-9a-fA-F:]+\])(?::[0-9]+)?/)?{_PATH_COMPONENT}(?:/{_PATH_COMPONENT})*)"
     r"(?::[A-Za-z0-9_][A-Za-z0-9_.-]{0,127})?"
     r"(?:@[A-Za-z][A-Za-z0-9]*(?:[-_+.][A-Za-z][A-Za-z0-9]*)*:[0-9a-fA-F]{32,})?"
 )
 
 
 def is_reference(text: str) -> bool:
-    """Return whether an engine takes a text for the name of an image."""
-    found = _REFERENCE.fullmatch(text) if len(text) <= _REFERENCE_LENGTH_MAX else None
-    return found is not None and len(found[1]) <= _NAME_LENGTH_MAX
+    """Return whether a string is a valid image reference."""
+    match = _REFERENCE.fullmatch(text) if len(text) <= _REFERENCE_LENGTH_MAX else None
+    return match is not None and len(match[1]) <= _NAME_LENGTH_MAX
 
 
 def sent_reference(reference: str, image_id: str) -> str:
-    """Return what an image is called that nodes get from `dray up`: its tag tells its content."""
+    """Return the content-addressed name under which `dray up` uploads an image to nodes."""
     name, _, tag = reference.partition(":")
     content = f"dray-{image_id.removeprefix('sha256:')[:12]}"
     if not tag or tag == "latest":
@@ -57,26 +57,26 @@ def sent_reference(reference: str, image_id: str) -> str:
 
 
 def is_sent(reference: str) -> bool:
-    """Return whether nodes get an image from `dray up` alone."""
-    return _SENT.search(reference) is not None
+    """Return whether a reference names an image that `dray up` uploaded."""
+    return _UPLOADED_TAG.search(reference) is not None
 
 
 def is_meant(reference: str, image_id: str, found_id: str) -> bool:
-    """Return whether an engine's image of this name is the one that another machine means.
+    """Return whether the local image with this name is the same as another host's.
 
-    A name that tells the content is enough: what one engine calls an image by its configuration,
-    another one, with containerd's store, calls by its manifest.
+    A content-addressed name is enough. Ids may differ: the classic image store uses the config
+    digest, containerd's store the manifest digest.
 
     Args:
         reference: The name.
-        image_id: The id on the other machine.
+        image_id: The id on the other host.
         found_id: The id on this one; empty: there is none of that name.
     """
     return bool(found_id) and (is_sent(reference) or found_id == image_id)
 
 
 def names_registry(reference: str) -> bool:
-    """Return whether a reference begins with the host of a registry, as Docker tells it."""
+    """Return whether a reference begins with a registry host, by Docker's rules."""
     first, separator, _ = reference.partition("/")
     is_host = "." in first or ":" in first or first == "localhost" or first != first.lower()
     return bool(separator) and is_host
@@ -85,33 +85,33 @@ def names_registry(reference: str) -> bool:
 def registry_of(reference: str) -> str:
     """Return the host of the registry that a reference means, as credentials are keyed."""
     host = reference.partition("/")[0] if names_registry(reference) else DOCKER_HUB
-    return DOCKER_HUB if host == _HUB_OF_OLD else host
+    return DOCKER_HUB if host == _LEGACY_HUB_HOST else host
 
 
 def full_name(reference: str) -> str:
-    """Return the one form of an image's name: tagged, and without the prefix of Docker Hub."""
+    """Normalize an image reference: add the default tag and drop the Docker Hub prefix."""
     name, at, digest = reference.partition("@")
-    place, slash, last = name.rpartition("/")
+    prefix, slash, last = name.rpartition("/")
     if at:
         last = last.partition(":")[0]
     elif ":" not in last:
         last += ":latest"
-    name = f"{place}{slash}{last}".removeprefix(f"{DOCKER_HUB}/").removeprefix("library/")
+    name = f"{prefix}{slash}{last}".removeprefix(f"{DOCKER_HUB}/").removeprefix("library/")
     return f"{name}{at}{digest}"
 
 
 def repository_of(reference: str) -> str:
-    """Return a reference in its one form, without tag and digest."""
+    """Return a normalized reference without tag and digest."""
     return full_name(reference.partition("@")[0]).rpartition(":")[0]
 
 
 def is_digest(text: str) -> bool:
-    """Return whether a text is a digest that an image can be pinned to."""
+    """Return whether a string is a digest that an image can be pinned to."""
     return _DIGEST.fullmatch(text) is not None
 
 
 def short_digests(text: str) -> str:
-    """Return a text with its digests cut to 12 digits, as Docker shows ids."""
+    """Return a string with its digests cut to 12 digits, as Docker shows ids."""
     return _LONG_DIGEST.sub(r"\1", text)
 
 

@@ -1,7 +1,7 @@
-"""The cluster's proxies: the project that runs them, and where they meet their node's daemon.
+"""Defines the project that runs the ingress proxies, and the paths they share with the daemon.
 
-They are Caddy, one on each node that is to take traffic, as the only service of a project of their
-own. What they do is not part of it: the leader tells each node, and its daemon tells the proxy.
+Each ingress node runs one Caddy, the only service of a dedicated project. Routes are not part of
+that project: the leader sends them to each node daemon, which configures its proxy.
 """
 
 from __future__ import annotations
@@ -50,16 +50,16 @@ __all__ = [
 PROXY: Final = ServiceKey("dray-ingress", "caddy")
 IMAGE: Final = "caddy:2"
 NODE_LABEL: Final = "ingress"
-"""Nodes on which it is "true" run a proxy, if not all are to."""
-FOLDER: Final = "/run/dray/ingress"  # in the daemon's folder in memory; the same in the container
+"""Unless all nodes run a proxy, those with this label set to "true" do."""
+FOLDER: Final = "/run/dray/ingress"  # on the daemon's tmpfs; same path in the container
 CONFIG: Final = "caddy.json"
 REQUESTS: Final = "requests.log"
 SOCKET: Final = "admin.sock"
 ACME_URL: Final = "https://acme-v02.api.letsencrypt.org/directory"
 
 _ACCESS_LOG: Final = "access-log"
-# Ends of names that no public authority certifies (RFC 2606, 6761, 6762, 8375, and ICANN's word).
-_PRIVATE: Final = (
+# Suffixes for which no public CA issues certificates (RFC 2606, 6761, 6762, 8375, and ICANN).
+_PRIVATE_SUFFIXES: Final = (
     "test", "invalid", "localhost", "local", "internal", "home.arpa", "lan", "home", "corp",
     "intranet", "private", "localdomain",
 )  # fmt: skip
@@ -75,12 +75,12 @@ _PORTS: Final = tuple(
 
 @dataclass(frozen=True, slots=True)
 class Acme:
-    """The certificate authority for names that are public.
+    """The ACME CA that issues certificates for public host names.
 
     Attributes:
-        url: Its directory (RFC 8555).
-        authority: Certificates by which its own is checked, PEM; empty: the machine's.
-        email: Where it writes to; empty: nowhere.
+        url: Its directory URL (RFC 8555).
+        authority: CA bundle (PEM) that verifies the ACME server; empty: the host's trust store.
+        email: Contact address of the account; empty: none.
     """
 
     url: str = ACME_URL
@@ -89,9 +89,9 @@ class Acme:
 
 
 def is_public(host: str) -> bool:
-    """Return whether a public authority may certify a host name."""
+    """Return whether a public CA may certify a host name."""
     return "." in host.removeprefix("*.") and not any(
-        host == end or host.endswith(f".{end}") for end in _PRIVATE
+        host == end or host.endswith(f".{end}") for end in _PRIVATE_SUFFIXES
     )
 
 
@@ -112,12 +112,12 @@ def proxy_project(
         command=("caddy", "run", "--config", f"{FOLDER}/{CONFIG}"),
         mounts=(
             Mount(MountKind.BIND, FOLDER, FOLDER),
-            # The image has volumes there; nothing in them is to last.
+            # The image declares volumes there; nothing in them needs to persist.
             Mount(MountKind.TMPFS, "", "/config"),
             Mount(MountKind.TMPFS, "", "/data"),
         ),
         # All requests wait while Caddy asks the name server: by default 5 s and more if a packet is
-        # lost. Without an answer it uses the service's own address.
+        # lost. Without a response it uses the service's own address.
         dns_opt=("timeout:1", "attempts:1"),
     )
     service = ServiceSpec(
@@ -137,10 +137,12 @@ def proxy_project(
 
 
 def acme_of(project: ProjectSpec) -> Acme:
-    """Return the certificate authority that the proxies' project names."""
-    told = dict(project.labels)
+    """Return the CA that the proxies' project names."""
+    labels = dict(project.labels)
     return Acme(
-        told.get("acme-url", ACME_URL), told.get("acme-authority", ""), told.get("acme-email", "")
+        labels.get("acme-url", ACME_URL),
+        labels.get("acme-authority", ""),
+        labels.get("acme-email", ""),
     )
 
 
@@ -150,5 +152,5 @@ def logs_requests(project: ProjectSpec) -> bool:
 
 
 def with_ports_of_proxy(key: ServiceKey, spec: ServiceSpec) -> ServiceSpec:
-    """Return a service with the ports that it takes: proxies listen on their node itself."""
+    """Add the proxy's ports to its service spec; it listens in the host network."""
     return replace(spec, ports=_PORTS) if key == PROXY else spec

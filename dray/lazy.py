@@ -1,8 +1,7 @@
-"""Lets a package offer many names and load a module only when one of its names is used.
+"""Provides lazy package exports: a submodule is imported when one of its names is first used.
 
-A command imports the model and the views for the sake of a few of their 150 classes, and making a
-class takes half a millisecond. So these packages name the module of each public name, and load it
-when the name is first used.
+A command needs only a few of the 150 model and view classes, and defining a class takes half a
+millisecond.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ def importing(package: str, homes: Mapping[str, Iterable[str]]) -> Callable[[str
     home_of = {name: module for module, names in homes.items() for name in names}
 
     def find(name: str) -> object:
-        """Return one of the package's names, and keep it there."""
+        """Import an exported name and cache it in the package."""
         if name not in home_of:
             raise AttributeError(f"module {package!r} has no attribute {name!r}", name=name)
         module = importlib.import_module(f"{package}.{home_of[name]}")

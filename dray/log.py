@@ -1,9 +1,8 @@
-"""Logging of the daemons: one set-up, one list of field names, one line per unit of work.
+"""Configures structured logging for the daemons and lists the allowed field names.
 
-Standard output gets JSON lines when it is not a terminal, coloured text when it is. Event names are
-constant lower-case phrases; everything that varies is a field. Levels: *error* means that someone
-must act, *warning* that dray coped with less, *info* that state changed, *debug* says why. Pure
-code never logs.
+Standard output gets JSON lines, or coloured text on a terminal. Event names are constant lower-case
+phrases; everything that varies is a field. Levels: *error* means that someone must act, *warning*
+that dray is degraded, *info* that state changed, *debug* gives reasons. Pure code never logs.
 
 structlog is imported on first use: this module costs a client nothing.
 """
@@ -88,7 +87,7 @@ FIELDS: Final[Mapping[str, str]] = {
 """Every field name that a log line may use, and what it means. One word per thing."""
 
 _HIDDEN: Final = "<hidden>"
-_DEPTH_MAX: Final = 6  # levels of containers within a field that are looked into
+_DEPTH_MAX: Final = 6  # nesting depth searched for secrets
 _SECRET_NAME = re.compile(r"passw(or)?d|secret|token|credential|private_key|material|authorization")
 _URL_PASSWORD = re.compile(r"(://[^/\s:@]*):[^/\s@]+@")
 
@@ -103,7 +102,7 @@ class LogFormat(enum.Enum):
 
 
 class LogLevel(enum.Enum):
-    """The least level that is written."""
+    """The minimum level that is logged."""
 
     DEBUG = "debug"
     INFO = "info"
@@ -117,22 +116,22 @@ class LogLevel(enum.Enum):
 
 
 class Logger(Protocol):
-    """What code that logs is given."""
+    """The logging interface that components receive."""
 
     def debug(self, event: str, **fields: Any) -> object:
-        """Say why something was done."""
+        """Log why something was done."""
         ...
 
     def info(self, event: str, **fields: Any) -> object:
-        """Say that state changed."""
+        """Log a state change."""
         ...
 
     def warning(self, event: str, **fields: Any) -> object:
-        """Say that dray coped with less than it should have."""
+        """Log degraded operation."""
         ...
 
     def error(self, event: str, **fields: Any) -> object:
-        """Say that someone must act."""
+        """Log a failure that needs an operator."""
         ...
 
 
@@ -188,10 +187,10 @@ def _shared_processors() -> list[Processor]:
 
 
 def _renderers(is_pretty: bool) -> list[Processor]:
-    """Return what turns fields into a line. Tracebacks show no local variables: they may be secret.
+    """Return the processors that render a line. Tracebacks omit locals, which may be secret.
 
     Args:
-        is_pretty: Whether people read it.
+        is_pretty: Whether users read it.
     """
     import structlog
 
@@ -238,7 +237,7 @@ def bound(**fields: object) -> AbstractContextManager[None]:
 
 
 class CanonicalLine:
-    """The one line of a unit of work, while its fields are being gathered."""
+    """The single summary log line of a unit of work, while its fields are collected."""
 
     def __init__(self, fields: dict[str, object]) -> None:
         """Start with the fields that are known at the beginning."""
@@ -273,7 +272,7 @@ def canonical_line(
 def _outcome(
     log: Logger, line: CanonicalLine, error: BaseException | None
 ) -> tuple[Callable[..., object], str]:
-    """Return how a unit of work that ended so is logged; add the error's fields to its line."""
+    """Return the log method and outcome for an error (or None); add its fields to the line."""
     match error:
         case None:
             return log.info, "ok"
@@ -298,10 +297,10 @@ def _redact_fields(
 
 
 def redact(value: object, name: str = "", depth: int = 0) -> object:
-    """Return what may be shown of a value: neither secrets nor raw bytes.
+    """Return a value with secrets and raw bytes hidden.
 
-    Hidden are values under a name that speaks of a secret, and passwords within URLs. Types of
-    secrets hide themselves in their `repr`, which is all that is shown of other objects.
+    Hides values whose field name suggests a secret, and passwords in URLs. Other objects appear as
+    their `repr`, in which secret types hide their content.
     """
     if _SECRET_NAME.search(name.lower()) and value is not None:
         return _HIDDEN

@@ -1,6 +1,6 @@
-"""Serves metrics to Prometheus, and costs next to nothing until somebody asks for them.
+"""Serves Prometheus metrics over HTTP.
 
-The library that writes them takes 3 MB, so it is loaded by the first request.
+The client library takes 3 MB, so it is imported on the first request.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ __all__ = ["MetricsServer"]
 
 WAITING_MAX: Final = 5  # connections that are not accepted yet
 END_S: Final = 5.0
-REQUEST_S: Final = 10.0  # for a client to say what it wants
+REQUEST_S: Final = 10.0  # for a client to send its request
 
 
 class MetricsServer:
@@ -37,9 +37,9 @@ class MetricsServer:
             make: Called once, by the first request, in the server's thread.
             address: Where to listen.
         """
-        self._make = make
+        self._make_collector = make
         self._address = address
-        self._end: Callable[[], None] | None = None
+        self._stop_thread: Callable[[], None] | None = None
 
     def start(self) -> None:
         """Listen. Blocks for a moment.
@@ -68,25 +68,25 @@ class MetricsServer:
             os.close(end)
             thread.join(END_S)
 
-        self._end = stop
+        self._stop_thread = stop
 
     def stop(self) -> None:
         """Stop serving; calling it twice is harmless. Blocks while a request is answered."""
-        if self._end is not None:
-            self._end()
-            self._end = None
+        if self._stop_thread is not None:
+            self._stop_thread()
+            self._stop_thread = None
 
     def _serve(self, listening: socket.socket, ended: int) -> None:
         """Answer requests until the other end of a pipe is closed."""
         with listening, open(ended, "rb"):
             server = None
             while ended not in select.select([listening.fileno(), ended], [], [])[0]:
-                server = server or _server(listening, self._make())
+                server = server or _create_server(listening, self._make_collector())
                 server.handle_request()
 
 
-def _server(listening: socket.socket, metrics: Collector) -> BaseServer:
-    """Return what answers the requests of a socket that listens already."""
+def _create_server(listening: socket.socket, metrics: Collector) -> BaseServer:
+    """Return a WSGI server for a socket that is already listening."""
     from socketserver import ThreadingMixIn
     from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 

@@ -1,12 +1,12 @@
-"""The rules for names and ids, and how they are written.
+"""Validates and formats names and ids.
 
-Names that people choose (nodes, networks …) become DNS labels, so they follow RFC 1123: lower-case
-letters, digits and hyphens, 1 to 63 characters, no hyphen at either end. Names of projects and
-services are those of Compose. A project's is a label as it is, underscores included, so that no two
-projects share a name in DNS; a service's is mapped to a label by `dns_label`.
+User-chosen names (nodes, networks …) become DNS labels, so they follow RFC 1123: lower-case
+letters, digits and hyphens, 1 to 63 characters, no hyphen at either end. Project and service names
+follow Compose. A project name is used as a label unchanged, underscores included, so that no two
+projects collide in DNS; a service name is mapped to a label by `dns_label`.
 
 Ids are 128 random bits, written as 26 lower-case base-32 characters (RFC 4648 alphabet) and sent as
-16 bytes. This module draws no randomness: an `IdFactory` is passed to whoever needs new ids.
+16 bytes. This module draws no randomness: code that needs new ids receives an `IdFactory`.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ _ID = re.compile(r"[a-z2-7]{25}[aeimquy4]")  # the last character carries 3 bits
 
 
 class IdFactory(Protocol):
-    """Where new ids come from: an argument of all that makes tasks, so that tests decide them."""
+    """A source of new ids, passed as an argument so that tests control it."""
 
     def new(self) -> str:
         """Return an id that was not returned before."""
@@ -135,13 +135,13 @@ def check_label(name: str, what: str) -> str:
     """
     if _LABEL.fullmatch(name) is not None:
         return name
-    raise _refusal(
+    raise _invalid_name_error(
         name, what, "may contain only a-z, 0-9 and hyphens, and must not start or end with a hyphen"
     )
 
 
-def _refusal(name: str, what: str, rule: str) -> InvalidRequest:
-    """Return what is wrong with a name, the rule that it breaks if it is neither long nor empty."""
+def _invalid_name_error(name: str, what: str, rule: str) -> InvalidRequest:
+    """Build the error for an invalid name; `rule` is cited unless it is empty or too long."""
     shown = name if len(name) <= DNS_LABEL_LENGTH_MAX else name[:DNS_LABEL_LENGTH_MAX] + "…"
     if len(name) > DNS_LABEL_LENGTH_MAX:
         problem = f"has {len(name)} characters; the limit is {DNS_LABEL_LENGTH_MAX}"
@@ -165,7 +165,7 @@ def check_project_name(name: str) -> str:
     """
     if is_project_name(name):
         return name
-    raise _refusal(
+    raise _invalid_name_error(
         name, "project", "may contain only a-z, 0-9, - and _, and must start with a letter or digit"
     )
 
@@ -195,8 +195,8 @@ def dns_label(name: str) -> str:
 
     Lower case, other characters as hyphens, cut to 63.
 
-    The empty string when nothing is left. Two names can map to one label; who keeps names unique
-    compares labels.
+    Returns "" when nothing is left. Two names can map to one label, so uniqueness checks must
+    compare labels.
     """
     label = re.sub(r"[^a-z0-9-]+", "-", name.lower()).strip("-")
     return label[:DNS_LABEL_LENGTH_MAX].rstrip("-")
@@ -209,26 +209,26 @@ def pre_start_name(service: str, number: int) -> str:
 
 
 def run_name(service: str, number: int) -> str:
-    """Return the name of the service that is one run of another one: `backup-run-17`."""
+    """Return the service name of one run of a job: `backup-run-17`."""
     end = f"-run-{number}"
     return service[: DNS_LABEL_LENGTH_MAX - len(end)] + end
 
 
 def job_of_run(name: str) -> str:
-    """Return the service that a run is of, by its name; empty: it is not the name of a run.
+    """Return the job name within a run's name, or "" if it is not the name of a run.
 
-    A long name is cut, and a file may have a service of such a name: only for what may err.
+    This is a heuristic: long names are truncated, and an ordinary service may have such a name.
     """
     match = _RUN.fullmatch(name)
     return match[1] if match else ""
 
 
 def is_run_of(name: str, service: str) -> bool:
-    """Return whether a name is that of a run of a service; a file may have a service of it too."""
+    """Return whether a name is that of a run of the service; an ordinary service may match too."""
     match = _RUN.fullmatch(name)
     return match is not None and run_name(service, int(match[2])) == name
 
 
 def slot_name(service: str, slot: int) -> str:
-    """Return how a slot is written for people: `web.1`."""
+    """Return the display name of a slot: `web.1`."""
     return f"{service}.{slot}"

@@ -1,6 +1,6 @@
-"""The attributes of nodes that constraints and preferences name, with their meaning in Swarm.
+"""Defines the node attributes used in placement constraints and preferences, as in Swarm.
 
-Letter case matters in a label's own name alone, in no value. Source: `manager/constraint` and
+Only label names are case-sensitive; values are not. Source: `manager/constraint` and
 `manager/scheduler` of moby/swarmkit.
 """
 
@@ -25,10 +25,10 @@ __all__ = [
 Subnet: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 NODE_LABELS: Final = "node.labels."
-"""Before the name of a label that the cluster gave the node."""
+"""Prefix of the labels that the cluster gave the node."""
 
 ENGINE_LABELS: Final = "engine.labels."
-"""Before the name of a label of its Docker Engine (`labels` in daemon.json)."""
+"""Prefix of the labels of its Docker Engine (`labels` in daemon.json)."""
 
 NODE_ATTRIBUTES: Final = (
     "node.id",
@@ -39,7 +39,7 @@ NODE_ATTRIBUTES: Final = (
     "node.platform.os",
     "node.platform.arch",
 )
-"""The others. `node.name` is dray's own word for `node.hostname`."""
+"""Attributes other than labels. `node.name` is dray's alias for `node.hostname`."""
 
 ARCHITECTURES: Final[Mapping[str, str]] = {
     "x86_64": "amd64",
@@ -49,11 +49,11 @@ ARCHITECTURES: Final[Mapping[str, str]] = {
     "i386": "386",
     "i686": "386",
 }
-"""Kernels' names of processors, which Docker Engines report, and those of image platforms."""
+"""Maps kernel architecture names, which Docker reports, to image platform names."""
 
 
 def attribute_name(key: str) -> str:
-    """Return an attribute's name as dray writes it; empty: nodes have no such attribute."""
+    """Return an attribute's canonical name, or "" if there is no such attribute."""
     for prefix in (NODE_LABELS, ENGINE_LABELS):
         label = key[len(prefix) :]
         if label and key[: len(prefix)].lower() == prefix:
@@ -63,13 +63,13 @@ def attribute_name(key: str) -> str:
 
 
 def architecture_of(name: str) -> str:
-    """Return the architecture that a processor's name means, as image platforms have it."""
+    """Convert an architecture name to its image platform spelling."""
     name = name.lower()
     return ARCHITECTURES.get(name, name)
 
 
 def subnet_of(text: str) -> Subnet | None:
-    """Return the subnet that `node.ip` is compared with, of one address if it is one; or None."""
+    """Parse the address or subnet of a `node.ip` constraint; None if it is invalid."""
     try:
         return ipaddress.ip_network(text, strict=False)
     except ValueError:

@@ -1,4 +1,4 @@
-"""The messages of the stream between a node and the leader (`NodeService.Session`), as values.
+"""Defines dataclasses for the messages between a node and the leader (`NodeService.Session`).
 
 Both ends use these classes. Each mirrors the message of the same name in `node.proto`, field by
 field; `dray.convert.node_messages` converts them.
@@ -90,7 +90,7 @@ __all__ = [
     "Welcome",
 ]
 
-GRANT_S: Final = 10.0  # how long a singleton may run, from when its node asked for it
+GRANT_S: Final = 10.0  # lease duration of a singleton, from the node's request
 
 
 class GoodbyeKind(enum.Enum):
@@ -101,7 +101,7 @@ class GoodbyeKind(enum.Enum):
     SHUTDOWN = 2
     """The node leaves for good. Its tasks are moved first, start-first."""
     REBOOT = 3
-    """The machine restarts. Its containers are started again afterwards; no task is moved yet."""
+    """The host restarts. Its containers are started again afterwards; no task is moved yet."""
 
 
 class RefusedReason(enum.Enum):
@@ -124,12 +124,12 @@ class RefusedReason(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """A node's first message: who it is and what it knows.
+    """A node's first message: its identity and last known cluster state.
 
     Attributes:
         node: The node.
         generation: Generation of the cluster that it last knew; 0: none.
-        wire_minor: Minor version of the wire that it speaks.
+        wire_minor: Minor version of its wire protocol.
         min_version: Oldest version of dray that it can work with; empty: any.
         epoch: Highest epoch that it has seen; None: none.
         assignment_mod_revision: Store revision of the assignment that it holds, or None.
@@ -186,7 +186,7 @@ class UsageReport:
 
 @dataclass(frozen=True, slots=True)
 class RequestReport:
-    """What the node's proxy has answered: all of it on a new stream, then what has changed."""
+    """Request counts of the node's proxy: complete on a new stream, then only changes."""
 
     routes: tuple[RouteRequests, ...] = ()
 
@@ -208,7 +208,7 @@ class EvidenceReport:
 
 @dataclass(frozen=True, slots=True)
 class Pong:
-    """The answer to a ping."""
+    """The response to a ping."""
 
     sequence: int
 
@@ -260,7 +260,7 @@ class VolumeReport:
 
 @dataclass(frozen=True, slots=True)
 class GrantClaim:
-    """A singleton's task that runs or is to start; `is_held`: it has a grant that lasts."""
+    """A lease claim for a singleton task; `is_held`: the task has an unexpired lease."""
 
     task_id: TaskId
     slot: SlotKey
@@ -269,9 +269,9 @@ class GrantClaim:
 
 @dataclass(frozen=True, slots=True)
 class GrantRequest:
-    """Asks for the right to run singletons for `GRANT_S` from now.
+    """Requests leases to run singleton tasks for `GRANT_S` from now.
 
-    If it `is_complete`, others may have the slots of tasks that it no longer names.
+    If `is_complete`, the leases of tasks that are not listed are released.
     """
 
     sequence: int
@@ -324,7 +324,7 @@ class Welcome:
 
 @dataclass(frozen=True, slots=True)
 class NotLeader:
-    """This scheduler does not lead; the stream ends. `leader` is None while nobody is known to."""
+    """This scheduler is not the leader; the stream closes. `leader` is None if unknown."""
 
     leader: HostPort | None = None
     epoch: Epoch | None = None
@@ -371,7 +371,7 @@ class MembersQuery:
 
 @dataclass(frozen=True, slots=True)
 class OpenRelay:
-    """Asks the node to open a relay for one purpose. None is set: a newer leader's purpose."""
+    """Asks the node to open a relay stream for one operation; an unknown one sets no field."""
 
     relay_id: bytes = b""
     logs: LogQuery | None = None
@@ -399,7 +399,7 @@ class Resync:
 
 @dataclass(frozen=True, slots=True)
 class RemoveOrphans:
-    """Tells the node to end these orphans."""
+    """Tells the node to remove these orphaned containers."""
 
     task_ids: tuple[TaskId, ...] = ()
 
@@ -414,7 +414,7 @@ class RemoveVolumes:
 
 @dataclass(frozen=True, slots=True)
 class Rejoin:
-    """Tells the node to join its cluster again, which gets certificates."""
+    """Tells the node to rejoin its cluster, which is switching to certificates."""
 
     scheduler: HostPort
     token: str = field(repr=False)
@@ -423,7 +423,7 @@ class Rejoin:
 
 @dataclass(frozen=True, slots=True)
 class IngressTarget:
-    """A route, and where it leads: a service with its own address, if it has one."""
+    """An ingress route and its target service, with the virtual IP if it has one."""
 
     service: ServiceKey
     vip: str
@@ -432,7 +432,7 @@ class IngressTarget:
 
 @dataclass(frozen=True, slots=True)
 class IngressCertificate:
-    """A certificate that proxies show, those between it and its authority, and its key; PEM."""
+    """A certificate chain for the proxies and its private key, as PEM."""
 
     chain: bytes
     private_key: bytes = field(repr=False)
@@ -440,13 +440,13 @@ class IngressCertificate:
 
 @dataclass(frozen=True, slots=True)
 class IngressConfig:
-    """What the node's proxy does; always sent complete.
+    """The configuration of the node's proxy; always sent complete.
 
     Attributes:
         targets: The routes of all services.
         certificates: For their host names.
-        thumbprint: Of the cluster's account at the certificate authority; empty: there is none.
-        is_served: The node runs a proxy; otherwise nothing else is said.
+        thumbprint: Of the cluster's account at the CA; empty: there is none.
+        is_served: The node runs a proxy; otherwise the other fields are empty.
         has_access_log: It logs each request.
     """
 
@@ -459,7 +459,7 @@ class IngressConfig:
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """The answer to a claim: it may run (0), or another task may for at most `wait_s`."""
+    """The response to a lease claim: granted (0), or held by another task for at most `wait_s`."""
 
     task_id: TaskId
     wait_s: float = 0.0

@@ -1,4 +1,4 @@
-"""The TCP and UDP ports of dray's daemons, unless settings say otherwise."""
+"""Defines the default TCP and UDP ports of dray's daemons."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ __all__ = ["API_PORT", "GOSSIP_PORT", "PEER_PORT", "STORE_PORT", "TUNNEL_PORT"]
 API_PORT: Final = 7400
 GOSSIP_PORT: Final = 7401
 TUNNEL_PORT: Final = 4790
-"""Packets of containers between nodes; not VXLAN's own 4789, which Swarm and others use."""
+"""Overlay traffic between nodes; not VXLAN's default 4789, which Swarm and others use."""
 STORE_PORT: Final = 7404
-"""Clients of the etcd that dray runs; away from 2379, where a package may have started one."""
+"""Client port of managed etcd; not 2379, where a packaged etcd may be listening."""
 PEER_PORT: Final = 7405
-"""That etcd among its members."""
+"""Peer port of managed etcd."""

@@ -1,6 +1,6 @@
-"""Answers gRPC's reflection, and costs nothing until somebody asks.
+"""Serves gRPC server reflection, importing its library on the first request.
 
-Its library takes 4 MB: it loads the descriptions of descriptions.
+The library takes 4 MB, because it loads protobuf's descriptor schema.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ REFLECTION: Final = "grpc.reflection.v1alpha.ServerReflection"
 
 
 class LateReflection(grpc.GenericRpcHandler):
-    """Handles the service's only method; the first call makes the handler."""
+    """Handles the reflection RPC; the real handler is created on the first call."""
 
     def __init__(self, names: Sequence[str]) -> None:
-        """Tell of the services with these names."""
+        """Advertise the services with these names."""
         self._names = names
         self._method: Any = None
 

@@ -1,7 +1,7 @@
-"""Registry logins of this machine, read as Docker's own command reads them.
+"""Reads this host's registry credentials in the same way as the Docker CLI.
 
-The first that has an entry counts: DOCKER_AUTH_CONFIG, the credential helper of the registry or of
-all registries, and `auths` of Docker's `config.json`.
+The first source with an entry wins: DOCKER_AUTH_CONFIG, the registry's or the default credential
+helper, then `auths` in Docker's `config.json`.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ __all__ = ["credentials_of"]
 
 CONFIG_BYTES_MAX: Final = 1_048_576
 HELPER_LIMIT_S: Final = 30.0
-WORDS_MAX: Final = 300  # characters of a helper's complaint
+WORDS_MAX: Final = 300  # characters of a helper's error output
 VARIABLE: Final = "DOCKER_AUTH_CONFIG"
 
 _HUB_KEYS: Final = ("https://index.docker.io/v1/", "index.docker.io", "docker.io")
 _NOT_FOUND: Final = "credentials not found"  # how every helper says that it has no entry
-_NAMELESS: Final = "<token>"  # a helper's name for who logs in by an identity token
+_PLACEHOLDER_USERNAME: Final = "<token>"  # user name that helpers return with an identity token
 _TOKENS: Final = ("identitytoken", "registrytoken")
 
 _Entry: TypeAlias = dict[str, str]
@@ -36,12 +36,12 @@ _Warn: TypeAlias = Callable[[str], None]
 def credentials_of(
     registries: Iterable[str], environment: Mapping[str, str], warn: _Warn = lambda _: None
 ) -> dict[str, bytes]:
-    """Return how to log in to registries, as `docker login` left it on this machine.
+    """Return the credentials that `docker login` stored on this host for some registries.
 
     Args:
         registries: Hosts; DOCKER_HUB for Docker's own.
         environment: DOCKER_AUTH_CONFIG has entries; DOCKER_CONFIG and HOME say where the file is.
-        warn: Told what cannot be used.
+        warn: Called with a warning for each unusable source.
 
     Returns:
         Entries of Docker's `auths` as JSON, of those registries that have one.
@@ -49,16 +49,18 @@ def credentials_of(
     Raises:
         FailedPrecondition: The file is malformed, or a credential helper fails.
     """
-    folder = environment.get("DOCKER_CONFIG") or str(Path(environment.get("HOME", "/")) / ".docker")
-    path = Path(folder) / "config.json"
-    config = _config(path)
+    directory = environment.get("DOCKER_CONFIG") or str(
+        Path(environment.get("HOME", "/")) / ".docker"
+    )
+    path = Path(directory) / "config.json"
+    config = _read_config(path)
     first = _from_variable(environment.get(VARIABLE, ""), warn)
-    found = {}
+    credentials = {}
     for registry in sorted(set(registries)):
-        entry = _among(first, registry) or _from_config(registry, config, path, warn)
+        entry = _find_entry(first, registry) or _from_config(registry, config, path, warn)
         if entry:
-            found[registry] = json.dumps(entry, sort_keys=True).encode()
-    return found
+            credentials[registry] = json.dumps(entry, sort_keys=True).encode()
+    return credentials
 
 
 # ---- where entries are ---------------------------------------------------------------------------
@@ -72,15 +74,15 @@ def _from_variable(text: str, warn: _Warn) -> Mapping[str, _Entry]:
     if not text.strip():
         return {}
     try:
-        auths = _table(json.loads(text), "auths")
-        return {str(key): _usable(entry) for key, entry in auths.items()}
+        auths = _get_object(json.loads(text), "auths")
+        return {str(key): _normalize_entry(entry) for key, entry in auths.items()}
     except (ValueError, TypeError) as error:
         why = "no JSON" if isinstance(error, json.JSONDecodeError) else str(error)
         warn(f"warning: {VARIABLE} is not used: {why}")
         return {}
 
 
-def _config(path: Path) -> Mapping[str, Any]:
+def _read_config(path: Path) -> Mapping[str, Any]:
     try:
         with path.open("rb") as file:
             content = file.read(CONFIG_BYTES_MAX + 1)
@@ -97,13 +99,13 @@ def _config(path: Path) -> Mapping[str, Any]:
 def _from_config(registry: str, config: Mapping[str, Any], path: Path, warn: _Warn) -> _Entry:
     keys = _HUB_KEYS if registry == DOCKER_HUB else (registry, f"https://{registry}")
     try:
-        helpers = _table(config, "credHelpers")
+        helpers = _get_object(config, "credHelpers")
         named = next((key for key in keys if key in helpers), None)
         # An empty name is how one registry is kept out of the helper of all.
         helper = config.get("credsStore") if named is None else helpers[named]
         if helper:
             return _from_helper(str(helper), keys[0], warn)
-        return _usable(_among(_table(config, "auths"), registry))
+        return _normalize_entry(_find_entry(_get_object(config, "auths"), registry))
     except (ValueError, TypeError) as error:
         raise FailedPrecondition(
             f"{path} has no valid credentials for {registry}: {error}",
@@ -111,15 +113,15 @@ def _from_config(registry: str, config: Mapping[str, Any], path: Path, warn: _Wa
         ) from error
 
 
-def _table(config: Any, key: str) -> Mapping[str, Any]:
-    """Return an object of an object; one that is missing or null is empty."""
-    found = config.get(key) if isinstance(config, dict) else config
-    if found is not None and not isinstance(found, dict):
+def _get_object(config: Any, key: str) -> Mapping[str, Any]:
+    """Return a nested JSON object; a missing or null one is empty."""
+    value = config.get(key) if isinstance(config, dict) else config
+    if value is not None and not isinstance(value, dict):
         raise TypeError(f"{key} is not an object")
-    return found or {}
+    return value or {}
 
 
-def _among(auths: Mapping[str, Any], registry: str) -> Any:
+def _find_entry(auths: Mapping[str, Any], registry: str) -> Any:
     """Return the entry of a registry: under its host, or as older files have it, under a URL."""
     if registry == DOCKER_HUB:
         return next((auths[key] for key in _HUB_KEYS if auths.get(key)), {})
@@ -135,8 +137,8 @@ def _host(key: str) -> str:
 # ---- what an entry says --------------------------------------------------------------------------
 
 
-def _usable(entry: Any) -> _Entry:
-    """Return what of an entry logs in, in the form that nodes of every release read.
+def _normalize_entry(entry: Any) -> _Entry:
+    """Normalize an entry to the credential fields that nodes of every release understand.
 
     `az acr login` writes an identity token beside a name without a password.
 
@@ -147,14 +149,14 @@ def _usable(entry: Any) -> _Entry:
         raise TypeError("an entry is not an object")
     name, password = str(entry.get("username") or ""), str(entry.get("password") or "")
     if entry.get("auth"):
-        name, password = _decoded(str(entry["auth"]))
-    found = {key: str(entry[key]) for key in _TOKENS if entry.get(key)}
+        name, password = _decode_auth(str(entry["auth"]))
+    fields = {key: str(entry[key]) for key in _TOKENS if entry.get(key)}
     if name:
-        found["auth"] = _encoded(name, password)
-    return found
+        fields["auth"] = _encode_auth(name, password)
+    return fields
 
 
-def _decoded(auth: str) -> tuple[str, str]:
+def _decode_auth(auth: str) -> tuple[str, str]:
     try:
         text = base64.b64decode("".join(auth.split()), validate=True).decode()
     except (binascii.Error, UnicodeDecodeError):
@@ -165,7 +167,7 @@ def _decoded(auth: str) -> tuple[str, str]:
     return name, password.strip("\0")
 
 
-def _encoded(name: str, password: str) -> str:
+def _encode_auth(name: str, password: str) -> str:
     return base64.b64encode(f"{name}:{password}".encode()).decode()
 
 
@@ -189,12 +191,12 @@ def _from_helper(helper: str, server: str, warn: _Warn) -> _Entry:
             warn(f"warning: {text}: {words[:WORDS_MAX]}")
         return {}
     try:
-        told = json.loads(done.stdout)
-        name, secret = str(told["Username"]), str(told["Secret"])
+        response = json.loads(done.stdout)
+        name, secret = str(response["Username"]), str(response["Secret"])
     except (ValueError, KeyError, TypeError) as error:
         raise FailedPrecondition(
             f"{command[0]} did not return credentials in Docker's format"
         ) from error
-    if name == _NAMELESS:
+    if name == _PLACEHOLDER_USERNAME:
         return {"identitytoken": secret}
-    return {"auth": _encoded(name, secret)} if name else {}
+    return {"auth": _encode_auth(name, secret)} if name else {}

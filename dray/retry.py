@@ -1,7 +1,7 @@
-"""Repeats failed calls. The only helper that does.
+"""Retries failed calls with exponential backoff and jitter.
 
-Only a `DrayError` that says so (`retryable`) is repeated. Never put a retry inside a retry: the
-outermost caller that has a deadline owns it, and everything below reports its failure at once.
+Only a `retryable` `DrayError` is retried. Never nest retries: the outermost caller that has a
+deadline retries, and everything below reports its failure at once.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dray.errors import DrayError
 
 __all__ = ["ATTEMPTS_MAX", "Backoff", "Retry", "retry"]
 
-ATTEMPTS_MAX: Final = 1_000  # calls: an end also where a deadline was set far too late
+ATTEMPTS_MAX: Final = 1_000  # bounds the calls even when the deadline is far too late
 _DOUBLINGS_MAX: Final = 64  # keeps the power within a float; any cap is reached long before
 
 _T = TypeVar("_T")
@@ -24,11 +24,10 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """How long to wait after each failure in a row: growing, capped, spread by chance.
+    """Capped exponential backoff with jitter.
 
-    A delay lies between half of its step and the whole of it. The lower half stays, so that a
-    failing peer is never hammered; the upper half is drawn, so that callers that failed together do
-    not come back together.
+    A delay lies between half of its step and the full step. The fixed half keeps a failing peer
+    from being hammered; the random half keeps callers that failed together from retrying together.
 
     Attributes:
         first_s: Step after the first failure, > 0. Smaller finds a healed peer sooner and costs it
@@ -42,12 +41,12 @@ class Backoff:
     factor: float = 2.0
 
     def __post_init__(self) -> None:
-        """Check the bounds: a wrong one is a bug of whoever wrote it down."""
+        """Assert the bounds."""
         assert 0 < self.first_s <= self.max_s, (self.first_s, self.max_s)
         assert 1 <= self.factor <= 1_000, self.factor
 
     def step_s(self, failures: int) -> float:
-        """Return the step after so many failures in a row, >= 1, before chance shortens it."""
+        """Return the step, before jitter, after this many consecutive failures (>= 1)."""
         assert failures >= 1, failures
         return min(self.max_s, self.first_s * self.factor ** min(failures - 1, _DOUBLINGS_MAX))
 
@@ -58,7 +57,7 @@ class Backoff:
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """One failure that is going to be repeated: how many so far, why, and after what wait."""
+    """A failure that will be retried: the failure count, the error and the delay."""
 
     failures: int
     error: DrayError
@@ -75,7 +74,7 @@ async def retry(
     attempts_max: int = ATTEMPTS_MAX,
     on_retry: Callable[[Retry], None] | None = None,
 ) -> _T:
-    """Make a call until it succeeds, fails for good, or the time is over.
+    """Retry a call until it succeeds, fails permanently, or times out.
 
     Args:
         call: The call. It is given the seconds that are left, > 0, and keeps to them.
@@ -84,7 +83,7 @@ async def retry(
         duration_s: Time for all calls and waits together.
         backoff: How long to wait after a failure.
         attempts_max: Most calls made, >= 1.
-        on_retry: Told of every failure that is going to be repeated, to log or count it.
+        on_retry: Called before each retry, to log or count it.
 
     Raises:
         DrayError: The last failure, when it is not retryable, no calls are left, or the wait before

@@ -1,4 +1,4 @@
-"""Chooses the revision that a revert goes back to, and what of it comes back. Pure."""
+"""Chooses the service revision that a rollback deploys, and builds its spec. Pure."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ __all__ = ["has_served", "last_served", "restored", "revert_target"]
 def restored(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
     """Return an older specification as a revert deploys it.
 
-    The restart counter only grows, or no task would be replaced. `volume_loss: accept` does not
-    come back: whoever removed it does not want to lose data any more.
+    The restart counter never decreases, or no task would be replaced. `volume_loss: accept` is not
+    restored: the user who removed it no longer accepts data loss.
     """
     is_same_tag = older.task.container.image == newest.task.container.image
     if older.image_pin is None and is_same_tag and older.has_pin_of(newest):

@@ -1,6 +1,6 @@
-"""Reads the settings of a daemon from files, variables and flags.
+"""Loads a daemon's settings from a TOML file, environment variables and flags.
 
-One frozen object a program, built once from four sources, each overriding the ones before it:
+Each daemon has one frozen settings object, built from four sources in increasing precedence:
 
     defaults < TOML file < DRAY_<PROGRAM>_… variables < flags
 
@@ -8,9 +8,9 @@ Nothing else reads the environment. Keys that no setting has are errors in every
 misspelt one never goes unnoticed. Every message names the setting, the value, where it came from
 and what is allowed; all that is wrong is reported at once.
 
-pydantic-settings checks types and bounds. Its own readers are not used: they cannot say which
-source a bad value came from, read the environment of whoever merely constructs the class, and want
-lists as JSON. The command line has settings of its own (`dray.cli.settings`), without pydantic.
+pydantic-settings checks types and bounds. Its own sources are not used: they cannot say where a bad
+value came from, read the environment whenever the class is constructed, and expect lists as JSON.
+The CLI has separate settings (`dray.cli.settings`), without pydantic.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ _HIDDEN: Final = "<hidden>"
 
 @dataclass(frozen=True, slots=True)
 class Flag:
-    """How a setting is written on the command line, where its name does not say.
+    """Overrides how a setting appears on the command line.
 
     Attributes:
         name: The flag; empty: `--` and the setting's name with hyphens.
@@ -90,7 +90,7 @@ class Flag:
 
 @dataclass(frozen=True, slots=True)
 class EffectiveSetting:
-    """One setting as it came out.
+    """The effective value of one setting, and its source.
 
     Attributes:
         name: Its name, as the file has it.
@@ -106,7 +106,7 @@ class EffectiveSetting:
 
 
 def relation_error(fields: Iterable[str], text: str) -> PydanticCustomError:
-    """Return what a validator raises when settings contradict each other.
+    """Return the error that a validator raises when settings contradict each other.
 
     Args:
         fields: The settings; the message says where each came from.
@@ -115,8 +115,8 @@ def relation_error(fields: Iterable[str], text: str) -> PydanticCustomError:
     return PydanticCustomError("relation", "{text}", {"text": text, "fields": tuple(fields)})
 
 
-def _reader(read: Callable[[Any], object]) -> Callable[[Any], object]:
-    """Let pydantic see a `DrayError` as what it is: a value that does not do."""
+def _as_validator(read: Callable[[Any], object]) -> Callable[[Any], object]:
+    """Wrap a parser so that pydantic sees its `DrayError` as a validation error."""
 
     def checked(value: Any) -> object:
         try:
@@ -127,8 +127,8 @@ def _reader(read: Callable[[Any], object]) -> Callable[[Any], object]:
     return checked
 
 
-def _texts(value: object) -> str:
-    """Return one text of a list of texts, or of a text."""
+def _join_list(value: object) -> str:
+    """Join a list with commas; convert anything else to a string."""
     if isinstance(value, list | tuple):
         return ",".join(map(str, value))
     return str(value)
@@ -187,51 +187,54 @@ def _address_and_port(value: object) -> HostPort:
     return value if isinstance(value, HostPort) else parse_host_port(str(value))
 
 
-Address = Annotated[str, BeforeValidator(_reader(lambda value: parse_host(str(value))))]
+Address = Annotated[str, BeforeValidator(_as_validator(lambda value: parse_host(str(value))))]
 """An IP address or host name."""
 
 AddressAndPort = Annotated[
-    HostPort, PlainValidator(_reader(_address_and_port)), Flag(metavar="ADDR:PORT")
+    HostPort, PlainValidator(_as_validator(_address_and_port)), Flag(metavar="ADDR:PORT")
 ]
 """An address with its port."""
 
 AddressesAndPorts = Annotated[
     tuple[HostPort, ...],
-    PlainValidator(_reader(lambda value: parse_host_ports(_texts(value)))),
+    PlainValidator(_as_validator(lambda value: parse_host_ports(_join_list(value)))),
     Flag(metavar="ADDR:PORT[,…]"),
 ]
 """A list of addresses with their ports."""
 
 Urls = Annotated[
     tuple[ServiceUrl, ...],
-    PlainValidator(_reader(lambda value: parse_service_urls(_texts(value)))),
+    PlainValidator(_as_validator(lambda value: parse_service_urls(_join_list(value)))),
     Flag(metavar="URL[,URL…]"),
 ]
 """A list of http or https URLs of one service."""
 
 DurationS = Annotated[
-    float, BeforeValidator(_reader(_duration_s)), Field(allow_inf_nan=False), Flag(metavar="TIME")
+    float,
+    BeforeValidator(_as_validator(_duration_s)),
+    Field(allow_inf_nan=False),
+    Flag(metavar="TIME"),
 ]
 """Seconds; text may have a unit: "500ms"."""
 
-SizeBytes = Annotated[int, BeforeValidator(_reader(_size_bytes)), Flag(metavar="SIZE")]
+SizeBytes = Annotated[int, BeforeValidator(_as_validator(_size_bytes)), Flag(metavar="SIZE")]
 """Bytes; text may have a unit: "64m"."""
 
-FilePath = Annotated[Path, PlainValidator(_reader(_path)), Flag(metavar="PATH")]
-"""A file or folder; a relative one is taken from the working directory at the start."""
+FilePath = Annotated[Path, PlainValidator(_as_validator(_path)), Flag(metavar="PATH")]
+"""A file or directory; a relative one is taken from the working directory at the start."""
 
 Labels = Annotated[
-    StringMap, PlainValidator(_reader(_labels)), Flag("--label", "K=V", is_repeated=True)
+    StringMap, PlainValidator(_as_validator(_labels)), Flag("--label", "K=V", is_repeated=True)
 ]
 """Keys and values."""
 
 
 class DaemonSettings(BaseSettings):
-    """What the daemons' settings share: the reading, the log and TLS.
+    """Base class of daemon settings: loading, and the logging and TLS options.
 
     A subclass sets `program`; its fields are the settings. A field's `description` says what it
-    does, the trade-off and the danger. Secrets (`SecretStr`) have no flag: other users of the
-    machine see command lines.
+    does, the trade-off and the danger. Secrets (`SecretStr`) have no flag: other users of the host
+    see command lines.
     """
 
     model_config = SettingsConfigDict(frozen=True, extra="forbid", validate_default=True)
@@ -332,7 +335,7 @@ class DaemonSettings(BaseSettings):
         try:
             settings = cls(**values)
         except ValidationError as error:
-            raise _refused(cls, error, values, sources) from None
+            raise _validation_error(cls, error, values, sources) from None
         settings._sources.update(sources)
         return settings
 
@@ -341,7 +344,7 @@ class DaemonSettings(BaseSettings):
         return tuple(
             EffectiveSetting(
                 name,
-                _shown(name, getattr(self, name)),
+                _format_value(name, getattr(self, name)),
                 self._sources.get(name, "default"),
                 field.description or "",
             )
@@ -363,7 +366,7 @@ class DaemonSettings(BaseSettings):
         known = {cls.variable_of(field): field for field in (*cls.model_fields, "config")}
         prefix = cls.variable_of("")
         given = [name for name in environ if name.startswith(prefix)]
-        _refuse_unknown(given, known, "the environment")
+        _reject_unknown(given, known, "the environment")
         return {known[name]: environ[name] for name in given}
 
     @classmethod
@@ -379,7 +382,7 @@ class DaemonSettings(BaseSettings):
             values = parse_toml(content)
         except ValueError as error:
             raise InvalidRequest(f"{path} is not TOML: {error}") from error
-        _refuse_unknown(values, cls.model_fields, str(path))
+        _reject_unknown(values, cls.model_fields, str(path))
         return values
 
     @classmethod
@@ -418,7 +421,7 @@ def _add_flag(parser: argparse.ArgumentParser, flag: str, name: str, field: Fiel
     if field.is_required():
         text += " Required."
     elif field.default not in (None, (), False, ""):
-        text += f" Default {_shown(name, field.default)}."
+        text += f" Default {_format_value(name, field.default)}."
     if field.annotation is bool:
         parser.add_argument(flag, dest=name, action=argparse.BooleanOptionalAction, help=text)
         return
@@ -430,19 +433,21 @@ def _add_flag(parser: argparse.ArgumentParser, flag: str, name: str, field: Fiel
 def _flag(field: FieldInfo) -> Flag:
     """Return the field's own `Flag`, else the one of its type."""
     flags = [item for item in field.metadata if isinstance(item, Flag)]
-    own = Flag()
+    merged = Flag()
     for flag in flags:  # the type's comes first
-        own = Flag(
-            flag.name or own.name, flag.metavar or own.metavar, flag.is_repeated or own.is_repeated
+        merged = Flag(
+            flag.name or merged.name,
+            flag.metavar or merged.metavar,
+            flag.is_repeated or merged.is_repeated,
         )
-    return own
+    return merged
 
 
 def _is_secret(field: FieldInfo) -> bool:
     return "SecretStr" in str(field.annotation)
 
 
-def _refuse_unknown(given: Iterable[str], known: Iterable[str], source: str) -> None:
+def _reject_unknown(given: Iterable[str], known: Iterable[str], source: str) -> None:
     names = list(known)
     unknown = [name for name in given if name not in names]
     if not unknown:
@@ -455,21 +460,23 @@ def _refuse_unknown(given: Iterable[str], known: Iterable[str], source: str) -> 
     )
 
 
-def _refused(
+def _validation_error(
     settings: type[DaemonSettings],
     error: ValidationError,
     values: Mapping[str, object],
     sources: Mapping[str, str],
 ) -> InvalidRequest:
-    """Return what is wrong, one phrase for each setting, in the order of the settings."""
+    """Build one error that describes each invalid setting, in declaration order."""
     problems: dict[str, str] = {}
     for detail in error.errors(include_url=False):
         field = str(detail["loc"][0]) if detail["loc"] else ""
-        problems.setdefault(field, _problem(settings, field, detail, values.get(field), sources))
+        problems.setdefault(
+            field, _describe_problem(settings, field, detail, values.get(field), sources)
+        )
     return InvalidRequest("; ".join(problems.values()), context={"field": ",".join(problems)})
 
 
-def _problem(
+def _describe_problem(
     settings: type[DaemonSettings],
     field: str,
     detail: ErrorDetails,
@@ -483,7 +490,7 @@ def _problem(
     if detail["type"] == "missing":
         return f"{field} is not set: give {settings.flag_of(field)}, {settings.variable_of(field)}"
     is_hidden = _is_secret(settings.model_fields[field])
-    value = _HIDDEN if is_hidden else _shortened(repr(given))
+    value = _HIDDEN if is_hidden else _truncate(repr(given))
     return f"{field}: {_reason(field, detail)} ({value} from {sources.get(field, 'default')})"
 
 
@@ -493,19 +500,19 @@ def _reason(field: str, detail: ErrorDetails) -> str:
     words = {"ge": "at least", "le": "at most", "gt": "more than", "lt": "less than"}
     for key, word in words.items():
         if key in context:
-            return f"must be {word} {_shown(field, context[key])}"
+            return f"must be {word} {_format_value(field, context[key])}"
     if "error" in context:
         return str(context["error"])
     message = detail["msg"]
     return message[:1].lower() + message[1:]
 
 
-def _shortened(text: str) -> str:
+def _truncate(text: str) -> str:
     return text if len(text) <= 100 else text[:99] + "…"
 
 
-def _shown(name: str, value: object) -> str:
-    """Return a value as text; what its name ends with says which unit it has."""
+def _format_value(name: str, value: object) -> str:
+    """Format a value; the suffix of the setting's name gives the unit."""
     match value:
         case None:
             return ""

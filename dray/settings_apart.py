@@ -1,7 +1,7 @@
-"""Reads a daemon's settings in a child process, which ends with all that checked them.
+"""Loads a daemon's settings in a child process, to keep pydantic out of the daemon's memory.
 
-pydantic takes 14 MB, and a daemon needs it only as it starts. Here the child imports it, while the
-daemon imports everything else, and sends the values.
+pydantic takes 14 MB and is needed only at startup. The child imports it while the daemon imports
+everything else, sends the values over a pipe, and exits.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from dray.errors import DrayError
 
 __all__ = ["LoadedSettings", "Secret", "SettingsProcess"]
 
-_BROKEN: Final = 70  # exit status of a child with a bug, as sysexits.h has it
+_EXIT_BUG: Final = 70  # exit status of a child with a bug, as sysexits.h has it
 _Error: TypeAlias = tuple[type[DrayError], str, dict[str, Any]]
 """Class, message and other arguments of an error, which itself cannot be pickled."""
 
@@ -36,7 +36,7 @@ class Secret:
     value: str
 
     def __repr__(self) -> str:
-        """Return nothing of it."""
+        """Hide the value."""
         return "Secret(<hidden>)"
 
     def get_secret_value(self) -> str:
@@ -57,10 +57,10 @@ class SettingsProcess:
         """
         sys.stdout.flush()
         sys.stderr.flush()
-        self._reading, writing = os.pipe()
+        self._read_fd, writing = os.pipe()
         self._pid = os.fork()
         if self._pid == 0:
-            os.close(self._reading)
+            os.close(self._read_fd)
             _send(writing, module, name, arguments)
         os.close(writing)
 
@@ -71,7 +71,7 @@ class SettingsProcess:
             DrayError: They are wrong.
             SystemExit: The child has printed the help that was asked for.
         """
-        with open(self._reading, "rb") as file:
+        with open(self._read_fd, "rb") as file:
             data = file.read()
         status = os.waitstatus_to_exitcode(os.waitpid(self._pid, 0)[1])
         if not data:
@@ -85,35 +85,35 @@ class SettingsProcess:
 
 def _send(writing: int, module: str, name: str, arguments: Sequence[str]) -> None:
     """Write the settings, or the error, to a pipe, and end the process."""
-    status = _BROKEN
+    status = _EXIT_BUG
     try:
         settings = getattr(importlib.import_module(module), name)
-        answer: tuple[LoadedSettings | None, _Error | None]
+        response: tuple[LoadedSettings | None, _Error | None]
         try:
-            answer = _plain(settings.load(arguments)), None
+            response = _to_namespace(settings.load(arguments)), None
         except DrayError as error:
             fields: dict[str, Any] = {"hint": error.hint, "context": dict(error.context)}
-            answer = None, (type(error), error.message, fields)
+            response = None, (type(error), error.message, fields)
         with open(writing, "wb") as file:
-            pickle.dump(answer, file)
+            pickle.dump(response, file)
         status = 0
     except SystemExit as end:
         status = end.code if isinstance(end.code, int) else 0
     finally:
-        if status == _BROKEN:  # a bug
+        if status == _EXIT_BUG:  # a bug
             traceback.print_exc()
         sys.stdout.flush()
         sys.stderr.flush()
         os._exit(status)
 
 
-def _plain(settings: Any) -> LoadedSettings:
+def _to_namespace(settings: Any) -> LoadedSettings:
     """Return settings as values that can be read without pydantic."""
     kind = type(settings)
-    own = {
-        name for each in kind.__mro__ if each.__module__.startswith("dray.") for name in vars(each)
+    own_names = {
+        name for base in kind.__mro__ if base.__module__.startswith("dray.") for name in vars(base)
     }
-    properties = {name for name in own if isinstance(getattr(kind, name, None), property)}
+    properties = {name for name in own_names if isinstance(getattr(kind, name, None), property)}
     values = {name: getattr(settings, name) for name in {*kind.model_fields, *properties}}
     return LoadedSettings(
         **{

@@ -1,11 +1,10 @@
-"""A large map with immutable views of earlier moments, at the cost of the parts that changed.
+"""Implements a sharded copy-on-write map with cheap immutable snapshots.
 
-`ShardedMap` is written by one thread. `view()` returns the map of that moment, for any thread; a
-part is copied when it is first written after a view. With 2,000,000 entries a change copies 2,000
-of them instead of all.
+One thread writes a `ShardedMap`. `view()` returns a snapshot that any thread may read; a shard
+("part") is copied on its first write after a snapshot. With 2,000,000 entries a change copies 2,000
+of them.
 
-Views that follow each other closely are compared again and again: each one knows which keys were
-written before it, as far back as memory is granted for that.
+Consecutive snapshots are compared often, so each records the recently written keys, up to a limit.
 """
 
 from __future__ import annotations
@@ -15,19 +14,19 @@ from typing import Any, Final, Generic, TypeVar
 
 __all__ = ["ShardedMap", "ShardedMapView", "changed_keys"]
 
-_PARTS: Final = 1_024
-_WRITTEN_KEYS_MAX: Final = 100_000  # of the last views; between older ones everything is compared
+_SHARD_COUNT: Final = 1_024
+_WRITTEN_KEYS_MAX: Final = 100_000  # tracked keys; older views are compared shard by shard
 _V = TypeVar("_V")
 _K = TypeVar("_K", bound=Hashable)
 
 
-def _by_first_characters(key: Any) -> int:
-    """Return a number for an id that is the same in each process, as `hash` is not."""
+def _stable_hash(key: Any) -> int:
+    """Hash an id identically in every process, unlike `hash`."""
     return ord(key[0]) * 32 + ord(key[1])
 
 
 class ShardedMapView(Mapping[_K, _V]):
-    """What the map was at one moment."""
+    """An immutable snapshot of a `ShardedMap`."""
 
     __slots__ = ("_number", "_number_of", "_owner", "_parts", "_written")
 
@@ -39,7 +38,7 @@ class ShardedMapView(Mapping[_K, _V]):
         number: int,
         written: tuple[frozenset[_K], ...],
     ) -> None:
-        """Keep the parts, which nobody writes any more.
+        """Keep the shards, which are no longer written.
 
         Args:
             parts: The parts.
@@ -55,7 +54,7 @@ class ShardedMapView(Mapping[_K, _V]):
         self._written = written
 
     def written_since(self, before: ShardedMapView[_K, _V]) -> set[_K] | None:
-        """Return the keys that were written since an earlier view; None: that is forgotten."""
+        """Return the keys written since an earlier view, or None if they are no longer tracked."""
         needed = self._number - before._number
         if self._owner is not before._owner or not 0 <= needed <= len(self._written):
             return None
@@ -93,8 +92,8 @@ def changed_keys(before: Mapping[_K, _V], after: Mapping[_K, _V]) -> list[_K]:
             if old is not new
             for key in changed_keys(old, new)
         ]
-    found = [key for key, value in after.items() if before.get(key) is not value]
-    return found + [key for key in before if key not in after]
+    changed = [key for key, value in after.items() if before.get(key) is not value]
+    return changed + [key for key in before if key not in after]
 
 
 class ShardedMap(Generic[_K, _V]):
@@ -103,8 +102,8 @@ class ShardedMap(Generic[_K, _V]):
     def __init__(
         self,
         *,
-        parts: int = _PARTS,
-        number_of: Callable[[_K], int] = _by_first_characters,
+        parts: int = _SHARD_COUNT,
+        number_of: Callable[[_K], int] = _stable_hash,
         written_keys_max: int = _WRITTEN_KEYS_MAX,
     ) -> None:
         """Start empty.
@@ -117,10 +116,10 @@ class ShardedMap(Generic[_K, _V]):
         self._number_of = number_of
         self._written_keys_max = written_keys_max
         self._parts: list[dict[_K, _V]] = [{} for _ in range(parts)]
-        self._is_seen = [False] * parts
+        self._is_shared = [False] * parts
         self._view: ShardedMapView[_K, _V] | None = None
         self._number = 0
-        self._fresh: set[_K] = set()
+        self._pending_keys: set[_K] = set()
         self._written: tuple[frozenset[_K], ...] = ()
 
     def __len__(self) -> int:
@@ -136,59 +135,59 @@ class ShardedMap(Generic[_K, _V]):
 
     def put(self, key: _K, value: _V) -> None:
         """Set a value."""
-        self._writable(self._number_of(key) % len(self._parts))[key] = value
-        self._note(key)
+        self._writable_shard(self._number_of(key) % len(self._parts))[key] = value
+        self._track_key(key)
 
     def drop(self, key: _K) -> None:
         """Remove a key; one that is not there is fine."""
         number = self._number_of(key) % len(self._parts)
         if key in self._parts[number]:
-            del self._writable(number)[key]
-            self._note(key)
+            del self._writable_shard(number)[key]
+            self._track_key(key)
 
     def view(self) -> ShardedMapView[_K, _V]:
         """Return the map as it is now; later changes do not show in it."""
         if self._view is None:
-            self._note_written()
+            self._roll_written_keys()
             self._view = ShardedMapView(
                 tuple(self._parts), self._number_of, self, self._number, self._written
             )
-            self._is_seen = [True] * len(self._parts)
+            self._is_shared = [True] * len(self._parts)
         return self._view
 
     def copy(self) -> ShardedMap[_K, _V]:
         """Return another map with the same entries; parts are copied once one of both writes."""
         parts = self.view().parts
-        made: ShardedMap[_K, _V] = ShardedMap(
+        clone: ShardedMap[_K, _V] = ShardedMap(
             parts=0, number_of=self._number_of, written_keys_max=self._written_keys_max
         )
-        made._parts, made._is_seen = list(parts), [True] * len(parts)
-        return made
+        clone._parts, clone._is_shared = list(parts), [True] * len(parts)
+        return clone
 
-    def _note_written(self) -> None:
-        """Number the next view; keep what was written before it and the last ones, in bounds."""
+    def _roll_written_keys(self) -> None:
+        """Number the next view and record the keys written before it, within the limit."""
         self._number += 1
         if not self._written_keys_max:
             return
         kept: list[frozenset[_K]] = []
         size = 0
-        for keys in (frozenset(self._fresh), *reversed(self._written)):
+        for keys in (frozenset(self._pending_keys), *reversed(self._written)):
             size += len(keys) + 1
             if size > self._written_keys_max:
                 break
             kept.insert(0, keys)
         self._written = tuple(kept)
-        self._fresh = set()
+        self._pending_keys = set()
 
-    def _note(self, key: _K) -> None:
+    def _track_key(self, key: _K) -> None:
         """Note that a key was written, up to the number that is remembered."""
-        if len(self._fresh) <= self._written_keys_max:
-            self._fresh.add(key)
+        if len(self._pending_keys) <= self._written_keys_max:
+            self._pending_keys.add(key)
 
-    def _writable(self, number: int) -> dict[_K, _V]:
-        """Return a part that no view holds."""
+    def _writable_shard(self, number: int) -> dict[_K, _V]:
+        """Return a shard for writing, copying it first if a view shares it."""
         self._view = None
-        if self._is_seen[number]:
+        if self._is_shared[number]:
             self._parts[number] = dict(self._parts[number])
-            self._is_seen[number] = False
+            self._is_shared[number] = False
         return self._parts[number]

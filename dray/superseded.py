@@ -1,4 +1,4 @@
-"""Marks the etcd data of a manager that a quorum recovery or a restore has left behind.
+"""Marks a manager's etcd data as stale after a quorum recovery or restore that excluded it.
 
 Neither etcd nor the scheduler starts on such data. The marker lies inside etcd's data directory, so
 it goes away when the manager rejoins and gets new data.

@@ -1,13 +1,12 @@
-"""Keeps the loops of a daemon running, and stops them on a signal.
+"""Supervises a daemon's asyncio loops: restarts them after failures, stops them on a signal.
 
-A daemon is a handful of named loops. Each is started from fresh state, so that a bug in one round
-costs a restart and not the daemon:
+A daemon consists of a few named loops. Each starts from fresh state, so that a bug restarts one
+loop and not the daemon:
 
-- a *bug* (`InternalError`, a failed assertion, any exception that is no `DrayError`) is logged with
-  its traceback, and the loop starts again after a back-off;
-- a *retryable* `DrayError` that reached the loop's end is logged as a warning, and the loop starts
-  again after a back-off;
-- any other `DrayError` ends the daemon: somebody has to act, and the message says what to do.
+- a *bug* (`InternalError`, a failed assertion, any exception other than `DrayError`) is logged with
+  its traceback, and the loop restarts after a backoff;
+- an uncaught *retryable* `DrayError` is logged as a warning, and the loop restarts after a backoff;
+- any other `DrayError` stops the daemon: an operator has to act, and the message says how.
 """
 
 from __future__ import annotations
@@ -39,15 +38,13 @@ __all__ = [
     "run_until_signal",
 ]
 
-LOOPS_MAX: Final = (
-    64  # loops of one daemon: they are few and named; many things are one loop's work
-)
+LOOPS_MAX: Final = 64  # per daemon; loops are few and named, not one per object
 RESTART_BACKOFF: Final = Backoff(first_s=0.2, max_s=30.0)
-HEALTHY_AFTER_S: Final = 60.0  # a loop that ran this long starts its back-off again
+HEALTHY_AFTER_S: Final = 60.0  # a loop that ran this long resets its backoff
 STOP_GRACE_S: Final = 30.0  # from the signal to giving up on a clean end; systemd kills after 90 s
 
 
-class _End(enum.Enum):
+class _RunResult(enum.Enum):
     """How one run of a loop ended."""
 
     DONE = 1
@@ -56,11 +53,11 @@ class _End(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class LoopStatus:
-    """How one loop is doing, for the health service and the metrics.
+    """The status of one loop, for the health service and the metrics.
 
     Attributes:
         name: The loop.
-        is_running: Whether it runs now; False in its back-off and after its end.
+        is_running: Whether it runs now; False in its backoff and after its end.
         restarts: How often it was started again since the daemon began.
         last_error: Why it last failed; empty: it never did.
     """
@@ -94,7 +91,7 @@ class Supervisor:
 
         Args:
             clock: Measures how long loops ran, and waits.
-            rng: Draws the jitter of the back-off.
+            rng: Draws the jitter of the backoff.
             log: Gets a line for every start again and every end.
             backoff: How long to wait before a failed loop is started again.
         """
@@ -134,18 +131,18 @@ class Supervisor:
                 for loop in self._loops.values():
                     group.create_task(self._keep_running(loop), name=loop.name)
         except BaseExceptionGroup as errors:
-            raise _first(errors) from None
+            raise _first_error(errors) from None
 
     async def _keep_running(self, loop: _Loop) -> None:
         with bound(component=loop.name):
-            while await self._run_once(loop) is _End.FAILED:
+            while await self._run_once(loop) is _RunResult.FAILED:
                 delay_s = self._backoff.delay_s(loop.failures, self._rng)
                 await self._clock.sleep(delay_s)
                 loop.status = LoopStatus(
                     loop.name, False, loop.status.restarts + 1, loop.status.last_error
                 )
 
-    async def _run_once(self, loop: _Loop) -> _End:
+    async def _run_once(self, loop: _Loop) -> _RunResult:
         """Run a loop from its start to its end; the one place that catches every exception."""
         start_s = self._clock.monotonic_s()
         loop.status = LoopStatus(
@@ -161,31 +158,31 @@ class Supervisor:
                 loop.failures = 0
             loop.failures += 1
             self._report(loop, error)
-            if _is_final(error):
+            if _is_fatal(error):
                 raise
-            return _End.FAILED
+            return _RunResult.FAILED
         else:
             self._log.info("loop done")
-            return _End.DONE
+            return _RunResult.DONE
         finally:
             loop.status = LoopStatus(loop.name, False, loop.status.restarts, last_error)
 
     def _report(self, loop: _Loop, error: Exception) -> None:
         fields = {"error": str(error), "restarts": loop.status.restarts}
         if isinstance(error, DrayError) and not isinstance(error, InternalError):
-            write = self._log.error if _is_final(error) else self._log.warning
+            write = self._log.error if _is_fatal(error) else self._log.warning
             write("loop failed", error_code=error.code.name, **fields)
         else:
             self._log.error("loop has a bug", exc_info=error, **fields)
 
 
-def _is_final(error: Exception) -> bool:
-    """Return whether starting again cannot help."""
+def _is_fatal(error: Exception) -> bool:
+    """Return whether an error is fatal, so that a restart cannot help."""
     is_bug = isinstance(error, InternalError) or not isinstance(error, DrayError)
     return not is_bug and not getattr(error, "retryable", False)
 
 
-def _first(errors: BaseExceptionGroup[BaseException]) -> BaseException:
+def _first_error(errors: BaseExceptionGroup[BaseException]) -> BaseException:
     """Return the failure that came first; the others are of loops that it cancelled."""
     error: BaseException = errors
     while isinstance(error, BaseExceptionGroup):
@@ -213,7 +210,7 @@ def fail_if_abandoned() -> Iterator[None]:
 
 
 async def first_of(*waits: Awaitable[Any]) -> dict[int, Any]:
-    """Wait for the first of several, cancel the others, and wait until they have ended.
+    """Wait for the first awaitable to finish, then cancel and await the others.
 
     Returns:
         The results of those that were done by then, by position: at least one.
@@ -221,7 +218,7 @@ async def first_of(*waits: Awaitable[Any]) -> dict[int, Any]:
     Raises:
         Exception: What one of those raised.
     """
-    tasks = [asyncio.ensure_future(each) for each in waits]
+    tasks = [asyncio.ensure_future(awaitable) for awaitable in waits]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         return {at: task.result() for at, task in enumerate(tasks) if task in done}
@@ -240,14 +237,14 @@ async def run_until_signal(
 ) -> signal.Signals | None:
     """Run a daemon until it ends by itself or is told to stop.
 
-    The first signal cancels `main`, which then says goodbye and cleans up. A second one, or the end
-    of the grace period, gives up waiting.
+    The first signal cancels `main`, which then shuts down gracefully. A second signal, or the end
+    of the grace period, stops the wait.
 
     Args:
         main: The daemon.
         log: Gets a line for each signal.
-        grace_s: How long a clean end may take, from the signal; a callable is asked again when the
-            time that it said is over.
+        grace_s: Timeout of the graceful shutdown, from the signal; a callable is called again when
+            its last value expires.
         signals: What means stop.
 
     Returns:
@@ -259,7 +256,7 @@ async def run_until_signal(
     """
     received: asyncio.Queue[signal.Signals] = asyncio.Queue(maxsize=2)
     task = asyncio.create_task(main, name="main")
-    with _handled(signals, received):
+    with _queue_signals(signals, received):
         waiting = asyncio.create_task(received.get(), name="signals")
         try:
             await asyncio.wait({task, waiting}, return_when=asyncio.FIRST_COMPLETED)
@@ -270,7 +267,9 @@ async def run_until_signal(
             log.info("stopping on a signal", signal=stop.name)
             task.cancel()
             waiting = asyncio.create_task(received.get(), name="signals")
-            await _end_or_signal(task, waiting, grace_s if callable(grace_s) else lambda: grace_s)
+            await _wait_for_exit_or_signal(
+                task, waiting, grace_s if callable(grace_s) else lambda: grace_s
+            )
             if not task.done():
                 raise InternalError("did not stop cleanly", hint="the process ends anyway")
             with contextlib.suppress(asyncio.CancelledError):
@@ -281,7 +280,7 @@ async def run_until_signal(
             task.cancel()
 
 
-async def _end_or_signal(
+async def _wait_for_exit_or_signal(
     task: asyncio.Task[None], waiting: asyncio.Task[signal.Signals], grace_s: Callable[[], float]
 ) -> None:
     """Return when one of the two is done, or the grace, which may grow meanwhile, is over."""
@@ -296,7 +295,7 @@ async def _end_or_signal(
 
 
 @contextlib.contextmanager
-def _handled(
+def _queue_signals(
     signals: tuple[signal.Signals, ...], received: asyncio.Queue[signal.Signals]
 ) -> Iterator[None]:
     """Put the signals into the queue while the block runs."""

@@ -1,11 +1,12 @@
-"""Makes every gRPC channel and server of dray.
+"""Creates every gRPC channel and server, with mTLS and keepalive settings.
 
-Everything that speaks gRPC gets the same options, so that a peer which hangs is noticed on every
-connection alike, and none is cut for asking too often. Without TLS both ends must be on this
-machine, unless the operator said otherwise.
+All connections share the same options, so that a hung peer is always detected and no connection is
+closed for pinging too often. Without TLS only loopback addresses are allowed, unless the operator
+overrides that.
 
-etcd allows no ping on a connection without calls, and one in 5 s on others. The third too many ends
-the connection ("too_many_pings"), and gRPC then asks half as often. `ETCD_PINGS` keep to that.
+etcd allows no pings on a connection without calls, and one per 5 s otherwise. The third violation
+closes the connection ("too_many_pings"), and gRPC then halves its ping rate. `ETCD_PINGS` stays
+within that limit.
 
 Why these options (each was measured): a channel pings after 5 s of silence and gives up 2 s later.
 Without `grpc.http2.ping_timeout_ms` a peer that hangs (SIGSTOP) was noticed after 62 s instead of
@@ -57,7 +58,7 @@ CALLS_MAX: Final = 20_000  # calls at once on a server: two long streams for eac
 
 RECV_PING_INTERVAL_MS: Final = 1_000  # what a server allows: well below `PINGS`
 RECONNECT_MIN_MS: Final = 100
-RECONNECT_MAX_MS: Final = 2_000  # gRPC's own 120 s would outlast any fail-over
+RECONNECT_MAX_MS: Final = 2_000  # gRPC's own 120 s would outlast any failover
 CONNECT_TIMEOUT_MS: Final = 5_000
 PEM_BYTES_MAX: Final = 1_048_576
 _CERTIFICATE: Final = re.compile(rb"(?s)-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----")
@@ -65,18 +66,18 @@ _KEY: Final = re.compile(rb"(?s)-----BEGIN ([A-Z ]*PRIVATE KEY)-----.+?-----END 
 
 Options: TypeAlias = list[tuple[str, int | str]]
 TlsSource: TypeAlias = "Callable[[], Tls]"
-"""Returns what a server shows and trusts now: asked at each handshake, from a thread of gRPC's."""
+"""Returns a server's current certificates; called from a gRPC thread at each handshake."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pings:
-    """How a side finds out that the other one is gone.
+    """Keepalive settings that detect a dead peer.
 
     Attributes:
         after_ms: Silence before a ping.
-        answer_ms: Wait for its answer; then the connection is given up.
-        without_calls_ms: How long a connection without any call is kept. None: as long as both
-            sides live, which pings find out; else there are no pings without calls.
+        answer_ms: Ping timeout, after which the connection is closed.
+        without_calls_ms: Idle timeout of a connection without calls, which is then not pinged.
+            None: it stays open and is pinged.
     """
 
     after_ms: int = 5_000
@@ -86,7 +87,7 @@ class Pings:
 
 PINGS: Final = Pings()
 ETCD_PINGS: Final = Pings(after_ms=5_500, answer_ms=1_500, without_calls_ms=10_000)
-"""As soon as `PINGS`, with half a second for pings that arrive closer together than they left."""
+"""Detects failure as fast as `PINGS`, with 0.5 s of margin for network jitter."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,14 +112,14 @@ class TlsFiles:
                 key does not belong to the certificate.
         """
         cert, key, ca = (_read(path) for path in (self.cert, self.key, self.ca))
-        context = _trusting(ca, self.ca)
+        context = _client_context(ca, self.ca)
         try:
             context.load_cert_chain(self.cert, self.key, password=_no_password)
         except (ssl.SSLError, ValueError) as error:
             raise FailedPrecondition(
                 f"{self.key} is not the unencrypted PEM key of the certificate in {self.cert}"
             ) from error
-        return Tls(*_parted(cert, key), ca, _server_name(context))
+        return Tls(*_split_cert_and_key(cert, key), ca, _server_name(context))
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,15 +144,15 @@ class Tls:
 
 
 def read_authority(path: Path) -> Tls:
-    """Read what a client needs that shows no certificate: it knows the server's authority.
+    """Read the CA bundle for a client that has no certificate.
 
-    For etcd, which may tell its users by password. Blocks on the disk.
+    For etcd with password authentication. Blocks on the disk.
 
     Raises:
         FailedPrecondition: The file cannot be read, or holds no certificate.
     """
     ca = _read(path)
-    _trusting(ca, path)
+    _client_context(ca, path)
     return Tls(b"", b"", ca)
 
 
@@ -218,7 +219,7 @@ def client_channel(
         address: Where to connect; of several the first that answers. Several must be IP addresses
             of one family, and have no TLS: callers that want more hold a channel for each.
         tls: Certificates, or None for plain text.
-        insecure: Allow plain text beyond this machine.
+        insecure: Allow plain text beyond this host.
         message_bytes_max: Largest message either way; `LIST_MESSAGE_BYTES_MAX` for the store.
         interceptors: Applied to every call.
         has_own_connection: Share no connection with other channels to the same address, so that
@@ -226,7 +227,7 @@ def client_channel(
         pings: How it finds out that the other side is gone: `ETCD_PINGS` for etcd.
 
     Raises:
-        FailedPrecondition: Plain text to another machine without `insecure`.
+        FailedPrecondition: Plain text to another host without `insecure`.
         InvalidRequest: Several addresses that one channel cannot serve.
     """
     import grpc
@@ -258,16 +259,16 @@ def server(
     """Return a server that owns its port. Call it within the event loop that will serve.
 
     Args:
-        address: An IP address of this machine (0.0.0.0 and :: mean all) or `localhost`, and a port.
+        address: An IP address of this host (0.0.0.0 and :: mean all) or `localhost`, and a port.
         tls: Certificates, or None for plain text. With TLS a client must show one of `tls.ca`.
             A source may return others later, for new connections.
-        insecure: Allow plain text beyond this machine.
+        insecure: Allow plain text beyond this host.
         message_bytes_max: Largest message either way.
         calls_max: Calls at once; more are refused with RESOURCE_EXHAUSTED.
         interceptors: Applied to every call, the first outermost.
 
     Raises:
-        FailedPrecondition: Plain text for other machines without `insecure`, or the port is taken.
+        FailedPrecondition: Plain text for other hosts without `insecure`, or the port is taken.
         InvalidRequest: The address is a host name.
     """
     import grpc
@@ -280,21 +281,21 @@ def server(
         _refuse_plain_text((address,), insecure=insecure, verb="listen on")
     assert not isinstance(tls, Tls) or tls.cert, "a server without a certificate"
     _keep_poller()
-    made = grpc.aio.server(
+    grpc_server = grpc.aio.server(
         interceptors=tuple(interceptors),
         options=server_options(message_bytes_max),
         maximum_concurrent_rpcs=calls_max,
     )
     try:
         if tls is None:
-            port = made.add_insecure_port(str(address))
+            port = grpc_server.add_insecure_port(str(address))
         else:
-            port = made.add_secure_port(str(address), _server_credentials(tls))
+            port = grpc_server.add_secure_port(str(address), _server_credentials(tls))
     except RuntimeError as error:
-        raise _cannot_listen(address) from error
+        raise _listen_error(address) from error
     if port == 0:
-        raise _cannot_listen(address)
-    return BoundServer(made, HostPort(address.host, port))
+        raise _listen_error(address)
+    return BoundServer(grpc_server, HostPort(address.host, port))
 
 
 def add_health_and_reflection(
@@ -322,7 +323,7 @@ def add_health_and_reflection(
 
 
 def _server_credentials(tls: Tls | TlsSource) -> grpc.ServerCredentials:
-    """Return what makes clients show a certificate; a source is asked for each connection."""
+    """Return mTLS server credentials; a `TlsSource` is called for each connection."""
     import grpc
 
     if isinstance(tls, Tls):
@@ -389,7 +390,7 @@ def _refuse_plain_text(addresses: Sequence[HostPort], *, insecure: bool, verb: s
             )
 
 
-def _cannot_listen(address: HostPort) -> DrayError:
+def _listen_error(address: HostPort) -> DrayError:
     return FailedPrecondition(
         f"cannot listen on {address}",
         hint="the port is in use, or the address does not belong to this host",
@@ -397,7 +398,7 @@ def _cannot_listen(address: HostPort) -> DrayError:
     )
 
 
-def _trusting(ca: bytes, path: Path) -> ssl.SSLContext:
+def _client_context(ca: bytes, path: Path) -> ssl.SSLContext:
     """Return a context that trusts the certificates of a file."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
@@ -408,7 +409,7 @@ def _trusting(ca: bytes, path: Path) -> ssl.SSLContext:
 
 
 def _server_name(context: ssl.SSLContext) -> str:
-    """Return the name that all schedulers have if a cluster of dray's is the authority, else "".
+    """Return `SERVER_NAME` if the CA was generated by a dray cluster, otherwise "".
 
     Its certificates hold no addresses, because those change.
     """
@@ -419,12 +420,12 @@ def _server_name(context: ssl.SSLContext) -> str:
     return ""
 
 
-def _parted(cert: bytes, key: bytes) -> tuple[bytes, bytes]:
-    """Return certificates and key, each without the other, which may be in the same file."""
+def _split_cert_and_key(cert: bytes, key: bytes) -> tuple[bytes, bytes]:
+    """Separate certificates from the key, which may share one file."""
     if b"PRIVATE KEY-----" in cert:
-        cert = b"".join(found[0] + b"\n" for found in _CERTIFICATE.finditer(cert))
+        cert = b"".join(match[0] + b"\n" for match in _CERTIFICATE.finditer(cert))
     if b"-----BEGIN CERTIFICATE-----" in key:
-        key = b"".join(found[0] + b"\n" for found in _KEY.finditer(key))
+        key = b"".join(match[0] + b"\n" for match in _KEY.finditer(key))
     return cert, key
 
 
@@ -440,5 +441,5 @@ def _read(path: Path) -> bytes:
 
 
 def _no_password() -> str:
-    """Answer for an encrypted key; without it the library asks on the terminal."""
+    """Return an empty passphrase; otherwise OpenSSL prompts on the terminal."""
     return ""

@@ -1,4 +1,4 @@
-"""Parses TOML files as editors save them."""
+"""Parses TOML files, tolerating byte-order marks, UTF-16 and CRLF line endings."""
 
 from __future__ import annotations
 

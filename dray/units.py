@@ -1,7 +1,7 @@
 """Parses and writes sizes, durations and CPU counts such as "512m", "30s" and "0.5".
 
 The only parser of such text. It reads what the official Compose loader reads, and to the same
-numbers (compared with docker/go-units 0.5.0 and go-str2duration 2.2.0 over 6,000 texts):
+numbers (compared with docker/go-units 0.5.0 and go-str2duration 2.2.0 over 6,000 strings):
 
 - Sizes: k, m, g, t, p mean powers of 1,024, with or without "b" or "ib" behind them, one space
   before the unit at most. A fraction of a byte is cut off.
@@ -9,9 +9,9 @@ numbers (compared with docker/go-units 0.5.0 and go-str2duration 2.2.0 over 6,00
   is cut off.
 - CPU counts: decimal numbers, rounded up to a thousandth.
 
-It differs on purpose where the official one overflows or is silly: what does not fit is refused,
-and so are negative amounts, infinities and hexadecimal or underscored numbers. Arithmetic is exact,
-so "0.1" never turns into 99 milli-CPUs.
+It differs on purpose where the official loader overflows or is too lenient: out-of-range and
+negative values, infinities, and hexadecimal or underscored numbers are rejected. Arithmetic is
+exact, so "0.1" never turns into 99 milli-CPUs.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ __all__ = [
     "parse_duration",
 ]
 
-# Characters: no honest quantity is longer; bounds the work on hostile input.
+# In characters. No valid quantity is longer; bounds the work on hostile input.
 UNIT_TEXT_LENGTH_MAX: Final = 64
 SIZE_BYTES_MAX: Final = 2**63 - 1  # int64 on the wire and in Docker's API
-CPU_MILLIS_MAX: Final = 100_000_000  # 100,000 cores: above any machine, far below int64
+CPU_MILLIS_MAX: Final = 100_000_000  # 100,000 cores: above any host, far below int64
 # Docker counts nanoseconds in int64: 292 years. Whole seconds, so that a float holds it exactly.
 DURATION_S_MAX: Final = 9_223_372_036.0
 
@@ -46,7 +46,8 @@ _NUMBER: Final = r"\+?((?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:e[+-]?[0-9]{1,3})?)"
 _SIZE = re.compile(_NUMBER + r" ?(?:([kmgtp])(?:i?b)?|b)?", re.IGNORECASE | re.ASCII)
 _CPUS = re.compile(_NUMBER, re.IGNORECASE | re.ASCII)
 _DURATION_PART = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d|w)")
-# More digits than any product of a text of UNIT_TEXT_LENGTH_MAX characters has: nothing is rounded.
+# More digits than any product of a string of UNIT_TEXT_LENGTH_MAX characters has: nothing is
+# rounded.
 _EXACT: Final = Context(prec=128)
 _POWERS: Final = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
 _SECONDS: Final = {

@@ -1,1 +1,1 @@
-"""Certificates and tokens: how machines and people prove who they are."""
+"""Certificates and join tokens, which authenticate nodes and users."""

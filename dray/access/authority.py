@@ -1,10 +1,10 @@
-"""Signs certificates, and checks by whom one was signed.
+"""Implements the cluster CA: issues certificates and verifies their issuer.
 
-All keys are ECDSA on the curve P-256: every TLS library knows it, and a token can hold one. An
-authority is known by its key alone: its name is made of the key's digest, so that a client which
-has only the key (in a token) can write down whom it trusts (`anchor`).
+All keys are ECDSA P-256: every TLS library supports it, and a public key fits in a join token. A
+CA's subject name is derived from its key's digest, so a client that has only the key (from a token)
+can build a trust anchor (`anchor`).
 
-Certificates begin a day before they are made, for machines whose clocks are behind.
+Certificates are backdated by one day, for hosts whose clocks are behind.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ _DIGEST_DIGITS: Final = 16
 
 
 def new_key() -> PrivateKey:
-    """Return a new key."""
+    """Generate a P-256 private key."""
     return ec.generate_private_key(ec.SECP256R1())
 
 
@@ -88,18 +88,18 @@ def key_pem(key: PrivateKey) -> bytes:
 
 
 def point_of(key: PublicKey) -> bytes:
-    """Return a public key in its shortest form, 33 bytes."""
+    """Return a public key as a compressed curve point, 33 bytes."""
     return key.public_bytes(serialization.Encoding.X962, serialization.PublicFormat.CompressedPoint)
 
 
 def certificate_request(key: PrivateKey) -> bytes:
-    """Return a PKCS #10 request (DER) that proves who has the key, and says nothing else."""
+    """Return a CSR (PKCS #10, DER) with an empty subject; it only proves possession of the key."""
     builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
     return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.DER)
 
 
 def authority_name(key: PublicKey) -> x509.Name:
-    """Return the name of the authority that has a key."""
+    """Return the subject name of the CA with this key."""
     digest = hashlib.sha256(point_of(key)).hexdigest()[:_DIGEST_DIGITS]
     return x509.Name(
         [
@@ -110,38 +110,38 @@ def authority_name(key: PublicKey) -> x509.Name:
 
 
 def anchor(key: PublicKey, now_unix_s: float) -> bytes:
-    """Return a certificate (PEM) that makes TLS trust the authority with this key.
+    """Return a trust anchor (PEM) for the CA with this key.
 
-    The authority's own certificate is not needed: a certificate that is trusted in itself counts
-    for its name and key, and nobody looks at its signature.
+    The CA's real certificate is not needed: TLS uses an anchor's name and key, and does not verify
+    its signature.
     """
     name = authority_name(key)
-    builder = _builder(name, name, key, now_unix_s, AUTHORITY_S)
-    return _pem(_as_authority(builder, key).sign(new_key(), hashes.SHA256()))
+    builder = _new_builder(name, name, key, now_unix_s, AUTHORITY_S)
+    return _pem(_add_ca_extensions(builder, key).sign(new_key(), hashes.SHA256()))
 
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """A key that signs certificates, and its own certificate."""
+    """A CA: a signing key and its self-signed certificate."""
 
     certificate: x509.Certificate
     key: PrivateKey
 
     @classmethod
     def new(cls, now_unix_s: float, *, key: PrivateKey | None = None) -> Authority:
-        """Return a new authority, which lasts ten years; it may be given its key."""
+        """Create a CA that is valid for ten years; generate a key unless one is given."""
         key = key or new_key()
         name = authority_name(key.public_key())
-        builder = _builder(name, name, key.public_key(), now_unix_s, AUTHORITY_S)
-        certificate = _as_authority(builder, key.public_key()).sign(key, hashes.SHA256())
+        builder = _new_builder(name, name, key.public_key(), now_unix_s, AUTHORITY_S)
+        certificate = _add_ca_extensions(builder, key.public_key()).sign(key, hashes.SHA256())
         return cls(certificate, key)
 
     @classmethod
     def from_pem(cls, certificate: bytes, key: bytes) -> Authority:
-        """Return the authority of two PEM texts.
+        """Load a CA from its PEM certificate and key.
 
         Raises:
-            InvalidRequest: They are not one.
+            InvalidRequest: They are malformed or do not match.
         """
         try:
             parsed = x509.load_pem_x509_certificate(certificate)
@@ -154,7 +154,7 @@ class Authority:
 
     @property
     def pem(self) -> bytes:
-        """Its certificate."""
+        """The CA certificate as PEM."""
         return _pem(self.certificate)
 
     def extended(self, now_unix_s: float) -> Authority:
@@ -165,18 +165,18 @@ class Authority:
         life, key, name = life_of(self.pem), self.key.public_key(), self.certificate.subject
         made_unix_s = min(life.made_unix_s, now_unix_s)
         ends_unix_s = max(life.ends_unix_s, now_unix_s + AUTHORITY_S)
-        builder = _builder(name, name, key, made_unix_s, ends_unix_s - made_unix_s)
-        return Authority(_as_authority(builder, key).sign(self.key, hashes.SHA256()), self.key)
+        builder = _new_builder(name, name, key, made_unix_s, ends_unix_s - made_unix_s)
+        return Authority(_add_ca_extensions(builder, key).sign(self.key, hashes.SHA256()), self.key)
 
     def endorse(self, newer: PublicKey, now_unix_s: float) -> bytes:
-        """Return a certificate (PEM) with which whoever trusts this authority trusts a newer one.
+        """Cross-sign a newer CA, so that clients that trust this one trust it too (PEM).
 
-        A server shows it beside its own certificate.
+        A server sends the result in its certificate chain.
         """
         subject, issuer = authority_name(newer), self.certificate.subject
-        builder = _builder(subject, issuer, newer, now_unix_s, AUTHORITY_S)
+        builder = _new_builder(subject, issuer, newer, now_unix_s, AUTHORITY_S)
         builder = builder.add_extension(_issuer_key(self.key.public_key()), critical=False)
-        return _pem(_as_authority(builder, newer).sign(self.key, hashes.SHA256()))
+        return _pem(_add_ca_extensions(builder, newer).sign(self.key, hashes.SHA256()))
 
     def sign(
         self,
@@ -187,20 +187,22 @@ class Authority:
         valid_s: float = CERTIFICATE_S,
         hosts: Sequence[str] = (),
     ) -> bytes:
-        """Return a certificate (PEM) for the key of a request.
+        """Issue a certificate (PEM) for a CSR.
 
         Args:
-            request: PKCS #10, in DER; only its key counts.
-            identity: Who has the key. A scheduler's certificate is one for servers, too.
+            request: PKCS #10, in DER; only its key is used.
+            identity: The key's owner. A scheduler's certificate also allows server authentication.
             now_unix_s: Wall clock.
-            valid_s: How long it lasts.
-            hosts: Further host names and IP addresses that a server's certificate holds for.
+            valid_s: Validity period.
+            hosts: Additional host names and IP addresses (SANs) of a server certificate.
 
         Raises:
-            InvalidRequest: The request is none, is not signed by its key, or has a key of another
-                kind.
+            InvalidRequest: The CSR is malformed, has a bad signature, or has an unsupported key
+                type.
         """
-        return self.certify(_key_of(request), identity, now_unix_s, valid_s=valid_s, hosts=hosts)
+        return self.certify(
+            _parse_csr_key(request), identity, now_unix_s, valid_s=valid_s, hosts=hosts
+        )
 
     def certify(
         self,
@@ -211,16 +213,16 @@ class Authority:
         valid_s: float = CERTIFICATE_S,
         hosts: Sequence[str] = (),
     ) -> bytes:
-        """Return a certificate (PEM) for a key that is known to be the identity's own."""
+        """Issue a certificate (PEM) for a key that is known to belong to the identity."""
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, identity.name[:64])])
         is_server = identity.kind is IdentityKind.SCHEDULER
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(identity.uri())]
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
         if is_server:
-            names += [_host_name(host) for host in (SERVER_NAME, *hosts)]
+            names += [_subject_alt_name(host) for host in (SERVER_NAME, *hosts)]
             usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
         builder = (
-            _builder(name, self.certificate.subject, key, now_unix_s, valid_s)
+            _new_builder(name, self.certificate.subject, key, now_unix_s, valid_s)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
@@ -231,12 +233,12 @@ class Authority:
     def certify_host(
         self, key: PublicKey, host: str, now_unix_s: float, *, valid_s: float = CERTIFICATE_S
     ) -> bytes:
-        """Return a certificate (PEM) for a web server, which says nothing of an identity here."""
+        """Issue a web server certificate (PEM), which carries no cluster identity."""
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host[:64])])
         builder = (
-            _builder(name, self.certificate.subject, key, now_unix_s, valid_s)
+            _new_builder(name, self.certificate.subject, key, now_unix_s, valid_s)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(x509.SubjectAlternativeName([_host_name(host)]), critical=False)
+            .add_extension(x509.SubjectAlternativeName([_subject_alt_name(host)]), critical=False)
             .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
             .add_extension(_issuer_key(self.key.public_key()), critical=False)
         )
@@ -245,14 +247,14 @@ class Authority:
 
 @dataclass(frozen=True, slots=True)
 class SignedBy:
-    """What a certificate says, once it is known who signed it.
+    """The issuer and contents of a certificate whose signature has been verified.
 
     Attributes:
-        authority: Position of its authority among those that were asked for.
-        identity: Who it is about; None: it says nothing that this version knows.
-        common_name: The name in it, for people.
-        made_unix_s: When it was made.
-        ends_unix_s: Until when it holds.
+        authority: Index of the issuer in the list of CAs that was passed.
+        identity: Its subject; None if this version does not recognize it.
+        common_name: Its common name, for display.
+        made_unix_s: When it was issued.
+        ends_unix_s: When it expires.
     """
 
     authority: int
@@ -263,11 +265,11 @@ class SignedBy:
 
 
 def signed_by(certificate: bytes, authorities: Sequence[bytes]) -> SignedBy | None:
-    """Return by which authority a certificate was signed, and what it says; None: by none of them.
+    """Verify a certificate's signature against some CAs; return None if none of them signed it.
 
     Args:
-        certificate: PEM; whether it still holds is TLS's to check, which has done so.
-        authorities: Certificates of authorities, PEM.
+        certificate: PEM. Its validity period is not checked: TLS has done that.
+        authorities: Certificates of CAs, PEM.
     """
     try:
         parsed = x509.load_pem_x509_certificate(certificate)
@@ -281,29 +283,29 @@ def signed_by(certificate: bytes, authorities: Sequence[bytes]) -> SignedBy | No
         made_s = parsed.not_valid_before_utc.timestamp() + BACKDATED_S
         ends_s = parsed.not_valid_after_utc.timestamp()
         name = common_name(parsed.subject)
-        return SignedBy(position, _identity_in(parsed), name, made_s, ends_s)
+        return SignedBy(position, _parse_identity(parsed), name, made_s, ends_s)
     return None
 
 
 def is_issued_for(certificate: bytes, key: PrivateKey, authorities: bytes) -> bool:
-    """Return whether a certificate belongs to a key and comes from one of some authorities.
+    """Return whether a certificate matches a key and was issued by one of the given CAs.
 
     Args:
         certificate: PEM.
-        key: The key that it was asked for.
-        authorities: Their certificates, PEM, one after another.
+        key: The key that it was requested for.
+        authorities: The CA certificates, as a PEM bundle.
     """
     try:
         parsed = x509.load_pem_x509_certificate(certificate)
         trusted = x509.load_pem_x509_certificates(authorities)
     except ValueError:
         return False
-    each_pem = [_pem(each) for each in trusted]
+    ca_pems = [_pem(ca) for ca in trusted]
     is_ours = parsed.public_key() == key.public_key()
-    return is_ours and signed_by(certificate, each_pem) is not None
+    return is_ours and signed_by(certificate, ca_pems) is not None
 
 
-def _identity_in(certificate: x509.Certificate) -> Identity | None:
+def _parse_identity(certificate: x509.Certificate) -> Identity | None:
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (x509.ExtensionNotFound, ValueError):
@@ -312,7 +314,7 @@ def _identity_in(certificate: x509.Certificate) -> Identity | None:
     return Identity.parse(uris[0]) if len(uris) == 1 else None
 
 
-def _key_of(request: bytes) -> PublicKey:
+def _parse_csr_key(request: bytes) -> PublicKey:
     if len(request) > REQUEST_BYTES_MAX:
         raise InvalidRequest(f"the certificate request is larger than {REQUEST_BYTES_MAX} bytes")
     try:
@@ -327,7 +329,7 @@ def _key_of(request: bytes) -> PublicKey:
     return key
 
 
-def _builder(
+def _new_builder(
     subject: x509.Name, issuer: x509.Name, key: PublicKey, now_unix_s: float, valid_s: float
 ) -> x509.CertificateBuilder:
     now = datetime.datetime.fromtimestamp(now_unix_s, datetime.UTC)
@@ -342,7 +344,7 @@ def _builder(
     )
 
 
-def _as_authority(builder: x509.CertificateBuilder, key: PublicKey) -> x509.CertificateBuilder:
+def _add_ca_extensions(builder: x509.CertificateBuilder, key: PublicKey) -> x509.CertificateBuilder:
     usage = x509.KeyUsage(
         digital_signature=False,
         content_commitment=False,
@@ -355,14 +357,14 @@ def _as_authority(builder: x509.CertificateBuilder, key: PublicKey) -> x509.Cert
         decipher_only=False,
     )
     return (
-        # No limit of the path: an authority endorses the one that replaces it.
+        # No path length limit: a CA cross-signs its successor.
         builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 
 
-def _host_name(host: str) -> x509.GeneralName:
+def _subject_alt_name(host: str) -> x509.GeneralName:
     return x509.IPAddress(ipaddress.ip_address(host)) if is_ip(host) else x509.DNSName(host)
 
 

@@ -1,4 +1,4 @@
-"""Writes the certificate of a machine or person so that a power cut never parts it from its key."""
+"""Writes a certificate and its key atomically, so that a power failure leaves a matching pair."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ __all__ = ["write_certificate"]
 
 
 def write_certificate(files: TlsFiles, tls: Tls) -> None:
-    """Replace a certificate with its key and authorities.
+    """Replace a certificate, its key and the CA bundle.
 
-    Two files cannot change at one moment, one can: the key's file holds the certificate, too, and
-    the certificate's own name becomes a link to it. Whoever reads the names finds a matching pair
-    at any time. Blocks on the disk.
+    Two files cannot be replaced atomically, so the key file also holds the certificate, and the
+    certificate path becomes a symlink to it. Readers always find a matching pair. Blocks on the
+    disk.
 
     Raises:
         DrayError: A file cannot be written; the old pair stays.
     """
     write_file(files.ca, tls.ca)
     if not _is_one_file(files):
-        _join(files)
+        _merge_into_key_file(files)
     write_file(files.key, tls.cert + tls.key)
-    if not _is_one_file(files):  # there was nothing to join
+    if not _is_one_file(files):  # there was no pair to merge
         link_file(files.cert, files.key)
 
 
-def _join(files: TlsFiles) -> None:
-    """Put the present certificate and key into one file; without a good pair nothing changes."""
+def _merge_into_key_file(files: TlsFiles) -> None:
+    """Merge the current certificate and key into one file; do nothing without a valid pair."""
     try:
         old = files.read()
     except FailedPrecondition:

@@ -1,17 +1,17 @@
-"""Lets one authority follow another with everything running: the files of etcd's servers.
+"""Supports rotating etcd's CA without downtime, and defines the files involved.
 
-etcd reads its certificate at each handshake, but whom it trusts only when it starts. So the new
-authority signs at once, and the old one endorses it: who trusts the old one alone accepts what the
-new one has signed. Servers start again only to forget the old one.
+etcd reloads its certificate at each handshake, but its trusted CAs only at startup. So the new CA
+signs at once, and the old CA cross-signs ("endorses") it: a peer that trusts only the old CA
+accepts certificates from the new one. Servers restart only to drop the old CA.
 
-A manager has these files, which the command and the scheduler both write:
+A manager has these files, written by both the CLI and the scheduler:
 
 | file | what it holds |
 |---|---|
-| certificate | this server's, then the endorsements |
-| authorities | the one that signs, then older ones that are trusted still, and the endorsements |
-| their `.key` | private key of the one that signs |
-| their `.started` | what etcd trusts until it starts again, and its process |
+| certificate | this server's, then the cross-signed CA certificates |
+| CA bundle | the signing CA, older CAs that are still trusted, the cross-signed certificates |
+| its `.key` | private key of the signing CA |
+| its `.started` | the CAs that the running etcd trusts, and its pid |
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ from dray.errors import InvalidRequest
 
 __all__ = ["Lineage", "Started", "endorsements", "endorsements_of", "trusted_ids"]
 
-_ENDORSEMENTS_MAX: Final = 8  # of replacements that a server may have missed
+_ENDORSEMENTS_MAX: Final = 8  # CA rotations that a server may have missed
 
 
 @dataclass(frozen=True, slots=True)
 class Lineage:
-    """An authority that signs, and what is needed beside it while an older one is trusted.
+    """The signing CA, plus the certificates needed while older CAs are still trusted.
 
     Attributes:
-        authority: It signs.
-        others: Certificates (PEM) of the older ones, then the endorsements.
+        authority: The signing CA.
+        others: Certificates (PEM) of the older CAs, then the cross-signed certificates.
     """
 
     authority: Authority
@@ -50,34 +50,34 @@ class Lineage:
 
     @classmethod
     def of(cls, authorities: Sequence[Authority], now_unix_s: float) -> Lineage:
-        """Return that of some authorities, the newest first."""
-        older = b"".join(each.pem for each in authorities[1:])
+        """Build the bundle from a list of CAs, newest first."""
+        older = b"".join(authority.pem for authority in authorities[1:])
         return cls(authorities[0], older + endorsements(authorities, now_unix_s))
 
     @classmethod
     def from_pem(cls, certificates: bytes, key: bytes) -> Lineage:
-        """Return the lineage that `pem` was made of.
+        """Parse a bundle that `pem` produced.
 
         Raises:
-            InvalidRequest: It is none, or the key is another one's.
+            InvalidRequest: It is malformed, or the key does not match.
         """
         authority = Authority.from_pem(certificates, key)
-        return cls(authority, _pem(_parsed(certificates)[1:]))
+        return cls(authority, _pem(_parse_bundle(certificates)[1:]))
 
     @property
     def pem(self) -> bytes:
-        """All certificates, that of the authority first."""
+        """All certificates, that of the CA first."""
         return self.authority.pem + self.others
 
     @property
     def endorsements(self) -> bytes:
-        """What a server shows beside its own certificate, PEM."""
-        found = _parsed(self.others) if self.others else []
-        return _pem([each for each in found if not _is_root(each)])
+        """The cross-signed certificates (PEM) that a server sends in its chain."""
+        certificates = _parse_bundle(self.others) if self.others else []
+        return _pem([cert for cert in certificates if not _is_root(cert)])
 
 
 def endorsements(authorities: Sequence[Authority], now_unix_s: float) -> bytes:
-    """Return certificates (PEM) in which each authority names the one that followed it.
+    """Return certificates (PEM) in which each CA cross-signs its successor.
 
     Args:
         authorities: The newest first.
@@ -90,44 +90,46 @@ def endorsements(authorities: Sequence[Authority], now_unix_s: float) -> bytes:
 
 
 def endorsements_of(authority: Authority, certificates: bytes) -> bytes:
-    """Return those certificates (PEM) that lead from older authorities to one, the newest first.
+    """Return the chain of cross-signed certificates (PEM) from older CAs to this one, newest first.
 
-    A server goes on showing them after the older ones were forgotten: until another server starts
-    again, it may trust nothing else.
+    A server keeps sending them after the older CAs are dropped, because a peer that has not
+    restarted may trust only those.
 
     Args:
-        authority: The one that signs.
-        certificates: Any, PEM; of several endorsements of one authority the first counts.
+        authority: The signing CA.
+        certificates: A PEM bundle; if a CA is cross-signed several times, the first is used.
 
     Raises:
         InvalidRequest: They cannot be read.
     """
-    found = {each.subject: each for each in reversed(_parsed(certificates)) if not _is_root(each)}
+    by_subject = {
+        cert.subject: cert for cert in reversed(_parse_bundle(certificates)) if not _is_root(cert)
+    }
     chain: list[x509.Certificate] = []
     wanted = authority.certificate.subject
-    while len(chain) < _ENDORSEMENTS_MAX and (each := found.pop(wanted, None)) is not None:
+    while len(chain) < _ENDORSEMENTS_MAX and (each := by_subject.pop(wanted, None)) is not None:
         chain.append(each)
         wanted = each.issuer
     return _pem(chain)
 
 
 def trusted_ids(certificates: bytes) -> tuple[str, ...]:
-    """Return the ids of the authorities in a file of `Lineage.pem`, the one that signs first.
+    """Return the ids of the root CAs in a `Lineage.pem` bundle, the signing CA first.
 
     Raises:
         InvalidRequest: There is none.
     """
-    roots = _pem([each for each in _parsed(certificates) if _is_root(each)])
+    roots = _pem([cert for cert in _parse_bundle(certificates) if _is_root(cert)])
     return authority_ids(roots)
 
 
 @dataclass(frozen=True, slots=True)
 class Started:
-    """The etcd of a machine since it was started.
+    """A record of the local etcd process and the CAs that it loaded at startup.
 
     Attributes:
         pid: Its process.
-        trusted: Ids of the authorities that it trusts.
+        trusted: Ids of the CAs that it trusts.
     """
 
     pid: int
@@ -135,27 +137,27 @@ class Started:
 
     @classmethod
     def read(cls, authorities: Path) -> Started | None:
-        """Return what is beside the file of authorities; None: an older release has started it."""
+        """Read the record beside the CA bundle; None if an older release started etcd."""
         try:
-            found = json.loads(authorities.with_suffix(".started").read_bytes())
-            return cls(int(found["pid"]), tuple(map(str, found["trusted"])))
+            record = json.loads(authorities.with_suffix(".started").read_bytes())
+            return cls(int(record["pid"]), tuple(map(str, record["trusted"])))
         except (OSError, ValueError, KeyError, TypeError):
             return None
 
     @staticmethod
     def note(authorities: Path) -> None:
-        """Write it for this process, which is about to become etcd.
+        """Write the record for this process, which is about to exec etcd.
 
         Raises:
-            InvalidRequest: The file holds no authorities.
+            InvalidRequest: The file holds no CAs.
             DrayError: The disk is full or broken.
             OSError: The file cannot be read.
         """
-        found = {"pid": os.getpid(), "trusted": trusted_ids(authorities.read_bytes())}
-        write_file(authorities.with_suffix(".started"), json.dumps(found).encode())
+        record = {"pid": os.getpid(), "trusted": trusted_ids(authorities.read_bytes())}
+        write_file(authorities.with_suffix(".started"), json.dumps(record).encode())
 
 
-def _parsed(certificates: bytes) -> list[x509.Certificate]:
+def _parse_bundle(certificates: bytes) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(certificates)
     except ValueError as error:
@@ -167,4 +169,6 @@ def _is_root(certificate: x509.Certificate) -> bool:
 
 
 def _pem(certificates: Sequence[x509.Certificate]) -> bytes:
-    return b"".join(each.public_bytes(serialization.Encoding.PEM) for each in certificates)
+    return b"".join(
+        certificate.public_bytes(serialization.Encoding.PEM) for certificate in certificates
+    )

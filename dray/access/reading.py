@@ -1,6 +1,6 @@
-"""Reads dates and authorities of certificates, which all daemons look at every second.
+"""Reads validity periods and issuers from certificates, cached because daemons poll every second.
 
-Nothing is checked here: TLS does that with the same certificates.
+Nothing is verified here: TLS verifies the same certificates.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from dray.access.identity import AUTHORITY_ORGANIZATION
 from dray.errors import InvalidRequest
 
-if TYPE_CHECKING:  # a command that reads no certificate does without it
+if TYPE_CHECKING:  # lazy: most commands read no certificate
     from cryptography import x509
 
 __all__ = [
@@ -28,20 +28,20 @@ __all__ = [
 ]
 
 BACKDATED_S: Final = 86_400.0
-"""So long before they are made certificates begin, for machines whose clocks are behind."""
+"""How far certificates are backdated, for hosts whose clocks are behind."""
 SERVER_RENEWED_S: Final = 86_400.0
-"""A scheduler replaces its own certificate this often, so that it shows what day it is."""
-_KEPT_MAX: Final = 64  # certificates that are not read again
+"""How often a scheduler renews its certificate, so that the issue date shows the current day."""
+_CACHE_SIZE: Final = 64  # cached certificates
 
 
 @dataclass(frozen=True, slots=True)
 class Life:
-    """When a certificate holds.
+    """The validity period of a certificate.
 
     Attributes:
-        begins_unix_s: From when on.
-        made_unix_s: When it was made; of another authority than dray's: from when on it holds.
-        ends_unix_s: Until when.
+        begins_unix_s: Start of validity (notBefore).
+        made_unix_s: When it was issued; equals `begins_unix_s` for an external CA.
+        ends_unix_s: Expiry (notAfter).
     """
 
     begins_unix_s: float
@@ -50,7 +50,7 @@ class Life:
 
     @property
     def length_s(self) -> float:
-        """How long it holds after it was made."""
+        """Time from issue to expiry."""
         return self.ends_unix_s - self.made_unix_s
 
     def covers(self, unix_s: float) -> bool:
@@ -58,12 +58,12 @@ class Life:
         return self.begins_unix_s <= unix_s <= self.ends_unix_s
 
 
-@functools.lru_cache(_KEPT_MAX)
+@functools.lru_cache(_CACHE_SIZE)
 def life_of(certificate: bytes) -> Life:
-    """Return when a certificate (PEM) holds.
+    """Return the validity period of a certificate (PEM).
 
     Raises:
-        InvalidRequest: It is none.
+        InvalidRequest: It is malformed.
     """
     from cryptography import x509
     from cryptography.x509.oid import NameOID
@@ -75,25 +75,25 @@ def life_of(certificate: bytes) -> Life:
         organizations = parsed.issuer.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)
     except ValueError as error:
         raise InvalidRequest("the certificate cannot be read") from error
-    is_ours = any(each.value == AUTHORITY_ORGANIZATION for each in organizations)
+    is_ours = any(organization.value == AUTHORITY_ORGANIZATION for organization in organizations)
     return Life(begins_s, begins_s + BACKDATED_S if is_ours else begins_s, ends_s)
 
 
 def valid_until_unix_s(certificate: bytes) -> float:
-    """Return until when a certificate (PEM) holds.
+    """Return when a certificate (PEM) expires.
 
     Raises:
-        InvalidRequest: It is none.
+        InvalidRequest: It is malformed.
     """
     return life_of(certificate).ends_unix_s
 
 
-@functools.lru_cache(_KEPT_MAX)
+@functools.lru_cache(_CACHE_SIZE)
 def authority_ids(certificates: bytes) -> tuple[str, ...]:
-    """Return the ids of authorities: 16 digits of each one's key, which are part of its name.
+    """Return the ids of CAs: their common names, which are 16 digits of the key's digest.
 
     Args:
-        certificates: Those of the authorities, PEM, one after another.
+        certificates: The CA certificates, as a PEM bundle.
 
     Raises:
         InvalidRequest: There is none.
@@ -101,18 +101,18 @@ def authority_ids(certificates: bytes) -> tuple[str, ...]:
     from cryptography import x509
 
     try:
-        found = x509.load_pem_x509_certificates(certificates)
-        return tuple(common_name(each.subject) for each in found)
+        parsed = x509.load_pem_x509_certificates(certificates)
+        return tuple(common_name(cert.subject) for cert in parsed)
     except ValueError as error:
         raise InvalidRequest("the authorities cannot be read") from error
 
 
-@functools.lru_cache(_KEPT_MAX)
+@functools.lru_cache(_CACHE_SIZE)
 def signer_id(certificate: bytes) -> str:
-    """Return the id of the authority that signed a certificate (PEM), as the certificate says.
+    """Return the id of a certificate's issuer, without verifying the signature.
 
     Raises:
-        InvalidRequest: It is none.
+        InvalidRequest: It is malformed.
     """
     from cryptography import x509
 
@@ -123,11 +123,11 @@ def signer_id(certificate: bytes) -> str:
 
 
 def common_name(name: x509.Name) -> str:
-    """Return the common name in a name; empty: it has none."""
+    """Return the common name of an X.509 name, or "" if it has none."""
     from cryptography.x509.oid import NameOID
 
-    found = name.get_attributes_for_oid(NameOID.COMMON_NAME)
-    return str(found[0].value) if found else ""
+    attributes = name.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return str(attributes[0].value) if attributes else ""
 
 
 def is_fallback(previous: bytes, current: bytes, authorities: bytes, now_unix_s: float) -> bool:

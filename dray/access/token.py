@@ -1,10 +1,9 @@
-"""The text with which a machine or a person joins: `DRAY-1-…`.
+"""Creates and parses the join tokens (`DRAY-1-…`) of nodes and users.
 
-It holds the public key of the cluster's authority, so that the first contact is already with the
-right cluster, and a secret from which the private key of the token's own, small authority follows.
-The cluster knows that authority's certificate only. Whoever has the token signs a certificate for
-themselves and shows it: TLS lets nobody talk to a scheduler who has neither a certificate of the
-cluster nor a token.
+A token holds the cluster CA's public key, so that the first connection already verifies the
+cluster, and a secret from which the key of a per-token CA is derived. The cluster stores only that
+CA's certificate. The token's holder uses it to sign a client certificate, so mTLS rejects every
+client that has neither a cluster certificate nor a token.
 """
 
 from __future__ import annotations
@@ -31,17 +30,17 @@ _POINT_BYTES: Final = 33
 _SECRET_BYTES: Final = 16
 _CHECK_BYTES: Final = 4
 _ID_DIGITS: Final = 16
-_CLOCK_ERROR_S: Final = 30 * 86_400.0  # a clock that is less off keeps nobody from joining
+_CLOCK_SKEW_MAX_S: Final = 30 * 86_400.0  # clock skew that is tolerated when joining
 # Order of P-256: private keys are below it.
-_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
+_CURVE_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """A token: whom it trusts, and its secret.
+    """A join token: the CA to trust, and a secret.
 
     Attributes:
-        authority: Public key of the cluster's authority.
+        authority: Public key of the cluster's CA.
         secret: 16 random bytes.
     """
 
@@ -50,15 +49,15 @@ class Token:
 
     @classmethod
     def new(cls, authority: PublicKey) -> Token:
-        """Return a new token of the cluster whose authority has this key."""
+        """Return a new token of the cluster whose CA has this key."""
         return cls(authority, secrets.token_bytes(_SECRET_BYTES))
 
     @classmethod
     def parse(cls, text: str) -> Token:
-        """Return the token in a text, in any case and with any white space around it.
+        """Parse a token, ignoring letter case and white space.
 
         Raises:
-            InvalidRequest: It is none, or a part of it is missing.
+            InvalidRequest: It is malformed or incomplete.
         """
         given = "".join(text.split()).upper()
         if not given.startswith(_PREFIX):
@@ -67,40 +66,42 @@ class Token:
         try:
             raw = base64.b32decode(encoded + "=" * (-len(encoded) % 8))
         except binascii.Error as error:
-            raise _damaged() from error
+            raise _corrupt_token_error() from error
         body, check = raw[:-_CHECK_BYTES], raw[-_CHECK_BYTES:]
         if len(body) != _POINT_BYTES + _SECRET_BYTES or _checksum(body) != check:
-            raise _damaged()
+            raise _corrupt_token_error()
         try:
             key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), body[:_POINT_BYTES])
         except (ValueError, UnsupportedAlgorithm) as error:
-            raise _damaged() from error
+            raise _corrupt_token_error() from error
         return cls(key, body[_POINT_BYTES:])
 
     @property
     def text(self) -> str:
-        """The form that people copy."""
+        """The form that users copy."""
         body = point_of(self.authority) + self.secret
         encoded = base64.b32encode(body + _checksum(body)).decode().rstrip("=")
         return _PREFIX + encoded
 
     def own_authority(self, now_unix_s: float) -> Authority:
-        """Return the token's own authority: the cluster keeps its certificate."""
+        """Derive the per-token CA, whose certificate the cluster stores."""
         digest = hashlib.sha512(b"dray token" + self.secret).digest()
-        number = int.from_bytes(digest, "big") % (_ORDER - 1) + 1
+        number = int.from_bytes(digest, "big") % (_CURVE_ORDER - 1) + 1
         return Authority.new(now_unix_s, key=ec.derive_private_key(number, ec.SECP256R1()))
 
     def tls(self, now_unix_s: float) -> Tls:
-        """Return what a client shows, and whom it trusts, to join with this token."""
-        own, key = self.own_authority(now_unix_s), new_key()
-        identity = Identity(IdentityKind.TOKEN, token_id_of(own.key.public_key()))
-        begins_s = now_unix_s - _CLOCK_ERROR_S
-        certificate = own.certify(key.public_key(), identity, begins_s, valid_s=2 * _CLOCK_ERROR_S)
+        """Return the client certificate and trust anchor for joining with this token."""
+        token_ca, key = self.own_authority(now_unix_s), new_key()
+        identity = Identity(IdentityKind.TOKEN, token_id_of(token_ca.key.public_key()))
+        begins_s = now_unix_s - _CLOCK_SKEW_MAX_S
+        certificate = token_ca.certify(
+            key.public_key(), identity, begins_s, valid_s=2 * _CLOCK_SKEW_MAX_S
+        )
         return Tls(certificate, key_pem(key), anchor(self.authority, now_unix_s), SERVER_NAME)
 
 
 def token_id_of(key: PublicKey) -> str:
-    """Return the id of the token whose own authority has a key."""
+    """Return the id of the token whose per-token CA has this key."""
     return hashlib.sha256(point_of(key)).hexdigest()[:_ID_DIGITS]
 
 
@@ -108,7 +109,7 @@ def _checksum(body: bytes) -> bytes:
     return hashlib.sha256(b"dray token text" + body).digest()[:_CHECK_BYTES]
 
 
-def _damaged() -> InvalidRequest:
+def _corrupt_token_error() -> InvalidRequest:
     return InvalidRequest(
         "the token is incomplete or was changed",
         hint="copy it again, completely: it is one long word",
