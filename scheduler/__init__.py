@@ -1,1 +1,1 @@
-"""The control plane: keeps what was asked, elects a leader, and turns it into assignments."""
+"""The control plane: stores desired state, elects a leader and assigns tasks to nodes."""

@@ -1,4 +1,4 @@
-"""The program of `dray scheduler run`."""
+"""Implements `dray scheduler run` and `dray scheduler config`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SWITCH_S: Final = 0.001  # the planning thread yields to the event loop this oft
 
 
 def main(action: str, arguments: Sequence[str]) -> int:
-    """Run a scheduler until it is told to stop, or show its settings; return the exit status.
+    """Run a scheduler until it receives a signal, or print its settings; return the exit status.
 
     Args:
         action: "run" or "config".
@@ -38,10 +38,10 @@ def main(action: str, arguments: Sequence[str]) -> int:
         for setting in SchedulerSettings.load(arguments).describe():
             print(f"{setting.name} = {setting.value}  # {setting.source}")
         return 0
-    reading = SettingsProcess("dray.scheduler.settings", "SchedulerSettings", arguments)
-    from dray.scheduler.server import Server  # meanwhile
+    loader = SettingsProcess("dray.scheduler.settings", "SchedulerSettings", arguments)
+    from dray.scheduler.server import Server  # imported while the settings load
 
-    settings = reading.result()
+    settings = loader.result()
     configure(level=settings.log_level, log_format=settings.log_format)
     limit_heaps()
     trim_heaps()

@@ -1,4 +1,4 @@
-"""Runs a command for the scheduler, within a time limit, and says why it failed."""
+"""Runs an external command with a timeout, and returns its error message."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from typing import Final
 
 __all__ = ["failure_of"]
 
-END_LIMIT_S: Final = 1.0  # for one that is interrupted to remove what it has written
+END_LIMIT_S: Final = 1.0  # for an interrupted command to remove partial output
 TEXT_CHARS_MAX: Final = 500
 
 
 async def failure_of(argv: Sequence[str], limit_s: float, told: bytes | None = None) -> str:
-    """Run a command; return why it failed, or an empty text.
+    """Run a command; return why it failed, or an empty string on success.
 
     Args:
         argv: The command.
-        limit_s: How long it may take. Then, or when this is cancelled, it is interrupted.
-        told: What it reads; None: nothing.
+        limit_s: The timeout. On timeout or cancellation the command is interrupted.
+        told: Its standard input; None: no input.
     """
     try:
         process = await asyncio.create_subprocess_exec(
@@ -32,19 +32,19 @@ async def failure_of(argv: Sequence[str], limit_s: float, told: bytes | None = N
         return f"{error.filename or argv[0]}: {error.strerror}"
     try:
         async with asyncio.timeout(limit_s):
-            _, said = await process.communicate(told)
+            _, stderr = await process.communicate(told)
     except TimeoutError:
         return f"not done after {limit_s / 60:.0f} minutes"
     finally:
-        await _end(process)
+        await _interrupt(process)
     if not process.returncode:
         return ""
-    lines = said.decode(errors="replace").splitlines() or [f"status {process.returncode}"]
+    lines = stderr.decode(errors="replace").splitlines() or [f"status {process.returncode}"]
     return lines[-1].removeprefix("dray: ")[:TEXT_CHARS_MAX]
 
 
-async def _end(process: asyncio.subprocess.Process) -> None:
-    """End a process that still runs as Ctrl-C does, so that it leaves nothing half written."""
+async def _interrupt(process: asyncio.subprocess.Process) -> None:
+    """Send SIGINT to a running process so that it can clean up; kill it after the grace period."""
     if process.returncode is not None:
         return
     process.send_signal(signal.SIGINT)

@@ -1,4 +1,4 @@
-"""Writes the scheduler's metrics for Prometheus; loaded when it asks for the first time."""
+"""Exports the scheduler's metrics to Prometheus; imported lazily at the first scrape."""
 
 from __future__ import annotations
 
@@ -19,39 +19,39 @@ __all__ = ["Exposition"]
 
 
 class Exposition(Collector):
-    """The metrics of one scheduler, for the registry. Called from the server's thread."""
+    """A Prometheus collector for one scheduler. Called from the metrics server's thread."""
 
     def __init__(self, metrics: Metrics, since_unix_s: float) -> None:
-        """Write these metrics, which were counted since then."""
+        """Export `metrics`, which have been counted since `since_unix_s`."""
         self._metrics = metrics
         self._since_unix_s = since_unix_s
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics."""
-        for name, each in self._metrics.families.items():
+        for name, metric in self._metrics.families.items():
             full = f"dray_scheduler_{name}"
-            if isinstance(each, Durations):
-                yield self._durations(full, each)
+            if isinstance(metric, Durations):
+                yield self._durations(full, metric)
             else:
-                yield self._numbers(full, each)
+                yield self._numbers(full, metric)
 
-    def _numbers(self, name: str, each: Numbers) -> Metric:
-        values = each.values.copy()
-        if each.is_counter:
-            counter = CounterMetricFamily(name, each.text, labels=each.names)
+    def _numbers(self, name: str, metric: Numbers) -> Metric:
+        values = metric.values.copy()
+        if metric.is_counter:
+            counter = CounterMetricFamily(name, metric.text, labels=metric.names)
             for labels, value in values.items():
                 counter.add_metric(labels, value, created=self._since_unix_s)
             return counter
-        gauge = GaugeMetricFamily(name, each.text, labels=each.names)
+        gauge = GaugeMetricFamily(name, metric.text, labels=metric.names)
         for labels, value in values.items():
             gauge.add_metric(labels, value)
         return gauge
 
-    def _durations(self, name: str, each: Durations) -> Metric:
-        totals = itertools.accumulate(each.counts.copy())
+    def _durations(self, name: str, metric: Durations) -> Metric:
+        totals = itertools.accumulate(metric.counts.copy())
         bounds = (*map(str, BOUNDS_S), "+Inf")
-        histogram = HistogramMetricFamily(name, each.text)
+        histogram = HistogramMetricFamily(name, metric.text)
         buckets = [(bound, float(total)) for bound, total in zip(bounds, totals, strict=True)]
-        histogram.add_metric([], buckets, each.sum_s)
+        histogram.add_metric([], buckets, metric.sum_s)
         histogram.add_sample(f"{name}_created", {}, self._since_unix_s)
         return histogram

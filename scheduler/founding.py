@@ -1,7 +1,7 @@
-"""Makes a cluster its own authority: a new one (`dray init`), or one that there is (`dray secure`).
+"""Bootstraps a cluster with its own CA, for `dray init` (new) and `dray secure` (existing).
 
-One transaction stores the cluster, its keys, its authorities and its first user. Repeating it is
-harmless: the cluster that an earlier try has made is returned.
+One transaction stores the cluster record, gossip keys, CAs and first user. The operation is
+idempotent: a retry returns the cluster that an earlier attempt created.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ __all__ = ["Beginning", "Founded", "found", "found_earlier", "found_in", "found_
 
 @dataclass(frozen=True, slots=True)
 class Founded:
-    """A cluster, and the authority that signs its certificates."""
+    """A cluster, and the CA that signs its certificates."""
 
     cluster: ClusterRecord
     authority: Authority
@@ -38,15 +38,15 @@ class Founded:
 
 @dataclass(frozen=True, slots=True)
 class Beginning:
-    """What a cluster that is its own authority begins with.
+    """The initial records of a cluster with its own CA.
 
     Attributes:
-        cluster: Its record.
-        keyring: The keys of gossip.
-        authority: Signs the certificates of machines and people.
-        store_authority: Signs those of etcd's members.
+        cluster: The cluster record.
+        keyring: The gossip keys.
+        authority: The CA for nodes and users.
+        store_authority: The CA for etcd members.
         admin: Name of the first user.
-        tokens: Let machines in.
+        tokens: Initial join tokens.
     """
 
     cluster: ClusterRecord
@@ -67,21 +67,21 @@ async def found(
     ranges: Ranges,
     now_unix_s: float,
 ) -> Founded:
-    """Make a cluster in the etcd at an address, or return the one that is there.
+    """Bootstrap a cluster in the etcd at an address, or return the existing one.
 
     Args:
-        address: Of this machine's etcd.
-        tls: What it takes.
-        secrets_key: Seals the authorities' keys.
-        store_authority: Signs the certificates of etcd's members.
+        address: The local etcd.
+        tls: Client TLS configuration for it.
+        secrets_key: Encrypts the private keys of the CAs.
+        store_authority: The CA for etcd members.
         admin: Name of the first user.
-        ranges: The addresses of the cluster.
+        ranges: The cluster's IP ranges.
         now_unix_s: Wall clock.
 
     Raises:
-        InvalidRequest: A range is wrong.
+        InvalidRequest: A range is invalid.
         FailedPrecondition: This etcd holds a cluster that has other keys.
-        DrayError: Those of the store.
+        DrayError: The store failed.
     """
     store = EtcdStore([address], tls)
     try:
@@ -99,7 +99,7 @@ async def found_in(
     ranges: Ranges,
     now_unix_s: float,
 ) -> Founded:
-    """Make a cluster in a store, as `found` does."""
+    """Bootstrap a cluster in an open store; see `found`."""
     ids = RandomIds(secrets.randbits)
     cluster, keyring = new_cluster(
         ranges, ids=ids, random_bytes=secrets.token_bytes, now_unix_s=now_unix_s
@@ -111,14 +111,14 @@ async def found_in(
 async def found_with(
     store: Store, sealer: Sealer, beginning: Beginning, now_unix_s: float
 ) -> Founded:
-    """Write what a cluster begins with, unless the store holds one.
+    """Write a cluster's initial records, unless the store already holds a cluster.
 
     Raises:
-        AlreadyExists: That one has no authority.
-        DrayError: Those of the store.
+        AlreadyExists: The existing cluster has no CA.
+        DrayError: The store failed.
     """
     signing = (beginning.authority, beginning.store_authority)
-    cluster_key, store_key = (sealed(each, sealer, now_unix_s) for each in signing)
+    cluster_key, store_key = (sealed(ca, sealer, now_unix_s) for ca in signing)
     user = User(
         beginning.admin,
         Role.ADMIN,
@@ -131,7 +131,7 @@ async def found_with(
         KEYRING: encode(beginning.keyring),
         AUTHORITY: encode(AuthorityRecord((cluster_key,), (store_key,))),
         user_key(user.name): encode(user),
-        **{token_key(each.token.token_id): encode(each) for each in beginning.tokens},
+        **{token_key(entry.token.token_id): encode(entry) for entry in beginning.tokens},
     }
     txn = Txn(
         tuple(Compare(key, CompareField.CREATE_REVISION, StoreRevision(0)) for key in values),

@@ -1,4 +1,4 @@
-"""Tunes Python's garbage collector for a process that holds millions of lasting objects.
+"""Tunes Python's garbage collector for a process that holds millions of long-lived objects.
 
 A large deployment creates millions of values, all of which stay. With the default thresholds (700,
 10, 10) the collector takes a quarter of the leader's time; and each time that the number of objects
@@ -24,7 +24,7 @@ LONG_S: Final = 0.05  # a full collection that takes longer is followed by a fre
 
 
 def tune_gc(now_s: Callable[[], float]) -> Callable[[], None]:
-    """Make the collector of this process run less often, and freeze what stays.
+    """Make garbage collection less frequent, and freeze the survivors of slow collections.
 
     Args:
         now_s: A monotonic clock, seconds.

@@ -1,8 +1,8 @@
-"""Makes a cluster (`dray init`), and raises its generation after a restore from a backup.
+"""Creates a cluster (`dray init`), and raises its generation after a restore from a backup.
 
-`new_cluster` makes the cluster's record and checks the ranges; `check_is_one` refuses servers that
-are not one etcd cluster; `make_cluster` writes the record if the store holds none;
-`raise_generation` follows a restore. `run_init` is called by `dray init`.
+`new_cluster` builds the cluster record and validates the IP ranges; `check_is_one` rejects servers
+that are not one etcd cluster; `make_cluster` writes the record if the store has none;
+`raise_generation` runs after a restore. `dray init` calls `run_init`.
 """
 
 from __future__ import annotations
@@ -59,11 +59,11 @@ __all__ = [
 GOSSIP_KEY_BYTES: Final = 32  # AES-256-GCM
 NODE_PREFIX_LENGTHS: Final = range(20, 28)  # a /27 has 28 addresses for tasks, a /20 has 4,092
 NODES_MIN: Final = 2  # a range for one node is a mistake: no second one could join
-_RESTORED: Final = "the cluster was restored from a backup that was made while it ran"
+_RESTORED_REASON: Final = "the cluster was restored from a backup that was made while it ran"
 VIP_PREFIX_LENGTH_MAX: Final = 24  # 254 services
 _DEFAULTS: Final = ClusterRecord(ClusterId(""))
-_PROBE: Final = "/dray/init/probe"  # outside of what schedulers read
-_PROBE_S: Final = 10
+_PROBE_KEY: Final = "/dray/init/probe"  # outside of what schedulers read
+_PROBE_TTL_S: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,8 +108,8 @@ def new_cluster(
             message names all problems.
     """
     problems: list[str] = []
-    containers = _network(ranges.range_cidr, "range", problems)
-    services = _network(ranges.vip_range_cidr, "range of services", problems)
+    containers = _parse_range(ranges.range_cidr, "range", problems)
+    services = _parse_range(ranges.vip_range_cidr, "range of services", problems)
     bits = ranges.node_prefix_length
     if bits not in NODE_PREFIX_LENGTHS:
         first, last = NODE_PREFIX_LENGTHS[0], NODE_PREFIX_LENGTHS[-1]
@@ -154,20 +154,20 @@ async def check_is_one(store: Store, servers: Mapping[str, Store]) -> None:
     Raises:
         FailedPrecondition: Some do not see what was written to another.
     """
-    lease = await store.grant_lease(_PROBE_S)
+    lease = await store.grant_lease(_PROBE_TTL_S)
     try:
-        await store.commit(Txn((), (Put(_PROBE, b"", lease),)))
-        strangers = []
+        await store.commit(Txn((), (Put(_PROBE_KEY, b"", lease),)))
+        outsiders = []
         for address, server in servers.items():
             with contextlib.suppress(DrayError):
-                if (await server.get(_PROBE)).item is None:
-                    strangers.append(address)
+                if (await server.get(_PROBE_KEY)).item is None:
+                    outsiders.append(address)
     finally:
         await store.revoke_lease(lease)
-    if strangers:
+    if outsiders:
         raise FailedPrecondition(
             "these servers are not one etcd cluster: what was written to one of them is "
-            f"missing on {', '.join(strangers)}",
+            f"missing on {', '.join(outsiders)}",
             hint="see `etcdctl member list`; a server that was started alone must be emptied "
             "before it joins the others",
         )
@@ -194,12 +194,12 @@ async def make_cluster(store: Store, cluster: ClusterRecord, keyring: KeyringRec
     except AmbiguousWrite:
         pass  # the store is read below
     item = (await store.get(CLUSTER)).item
-    found = None if item is None else decode_as(item, ClusterRecord)
-    if found is None:
+    stored = None if item is None else decode_as(item, ClusterRecord)
+    if stored is None:
         raise FailedPrecondition("the cluster was not written", hint="run it again")
-    if found.cluster_id != cluster.cluster_id:
+    if stored.cluster_id != cluster.cluster_id:
         raise AlreadyExists(
-            f"this etcd already holds the cluster {found.cluster_id}",
+            f"this etcd already holds the cluster {stored.cluster_id}",
             hint="start schedulers with `dray scheduler run`, or name another etcd",
         )
 
@@ -222,8 +222,8 @@ async def raise_generation(store: Store, above: int = 0) -> ClusterRecord:
     item = await _cluster_item(store)
     cluster = decode_as(item, ClusterRecord)
     raised = dataclasses.replace(cluster, generation=max(cluster.generation, above) + 1)
-    runs = await _end_runs(store)
-    await _renew_assignments(store, raised.generation, runs)
+    runs = await _stop_job_runs(store)
+    await _restamp_assignments(store, raised.generation, runs)
     txn = Txn(
         (Compare(CLUSTER, CompareField.MOD_REVISION, item.mod_revision),),
         (Put(CLUSTER, encode(raised)),),
@@ -233,10 +233,10 @@ async def raise_generation(store: Store, above: int = 0) -> ClusterRecord:
     return raised
 
 
-async def _end_runs(store: Store) -> set[ServiceKey]:
-    """End the runs of jobs that were under way at the backup, and return them.
+async def _stop_job_runs(store: Store) -> set[ServiceKey]:
+    """Stop the job runs that were in progress at backup time, and return their keys.
 
-    Most have long ended since, and a job runs once for each of its ticks.
+    Most finished long ago, and a job must run only once per scheduled time.
     """
     runs = set()
     for item in (await store.list(prefix_of(Kind.SERVICE))).items:
@@ -245,7 +245,7 @@ async def _end_runs(store: Store) -> set[ServiceKey]:
             if record.spec.dray.run is None:
                 continue
             runs.add(ServiceKey(record.project, record.spec.name))
-            run = dataclasses.replace(record.spec.dray.run, stopped=_RESTORED)
+            run = dataclasses.replace(record.spec.dray.run, stopped=_RESTORED_REASON)
             spec = dataclasses.replace(
                 record.spec, dray=dataclasses.replace(record.spec.dray, run=run)
             )
@@ -254,10 +254,10 @@ async def _end_runs(store: Store) -> set[ServiceKey]:
     return runs
 
 
-async def _renew_assignments(store: Store, generation: int, without: Set[ServiceKey]) -> None:
-    """Let assignments be of a generation: nodes refuse older ones than those that they have had.
+async def _restamp_assignments(store: Store, generation: int, without: Set[ServiceKey]) -> None:
+    """Rewrite assignments with a new generation; nodes reject those older than they have seen.
 
-    Tasks of the services `without` are taken out. Those that run after all go on to their end.
+    Tasks of the services in `without` are removed. Any that still run are left to finish.
     """
     for item in (await store.list(prefix_of(Kind.ASSIGNMENT))).items:
         with contextlib.suppress(DamagedValue):  # the leader reports it
@@ -274,7 +274,7 @@ async def _cluster_item(store: Store) -> Item:
     return item
 
 
-def _network(text: str, what: str, problems: list[str]) -> ipaddress.IPv4Network | None:
+def _parse_range(text: str, what: str, problems: list[str]) -> ipaddress.IPv4Network | None:
     """Return a range, or None after adding what is wrong with it to `problems`."""
     try:
         network = ipaddress.IPv4Network(text)
@@ -317,7 +317,7 @@ def run_init(
         DrayError: What `make_cluster` and `raise_generation` raise, and those of the store.
     """
     addresses = parse_service_urls(urls)
-    tls = _tls(files, is_tls=addresses[0].is_tls)
+    tls = _read_tls_files(files, is_tls=addresses[0].is_tls)
     cluster, keyring = new_cluster(
         ranges_of(*ranges),
         ids=RandomIds(secrets.randbits),
@@ -340,13 +340,15 @@ def run_init(
             await make_cluster(store, cluster, keyring)
             return cluster
         finally:
-            for each in (store, *servers.values()):
-                await each.close()
+            for client in (store, *servers.values()):
+                await client.close()
 
     return asyncio.run(act())
 
 
-def _tls(files: tuple[str | None, str | None, str | None], *, is_tls: bool) -> Tls | None:
+def _read_tls_files(
+    files: tuple[str | None, str | None, str | None], *, is_tls: bool
+) -> Tls | None:
     cert, key, ca = (Path(name) if name else None for name in files)
     if (ca is not None) != is_tls or (cert is None) != (key is None) or (cert and not ca):
         raise InvalidRequest(

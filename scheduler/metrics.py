@@ -1,6 +1,6 @@
-"""What the scheduler counts for Prometheus, as plain numbers: `exposition` writes them.
+"""Holds the scheduler's Prometheus metrics as plain numbers; `exposition` exports them.
 
-Followers have the leader's metrics as well; theirs do not change.
+Followers expose the leader-only metrics too, but their values do not change.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ class Numbers:
     """A counter or a gauge.
 
     Attributes:
-        text: What it means.
-        names: Of its labels.
+        text: The help text.
+        names: The label names.
         is_counter: Whether it only grows.
-        values: By labels. Another thread copies it.
+        values: By label values. Another thread copies it.
     """
 
     text: str
@@ -47,12 +47,12 @@ class Numbers:
 
 @dataclass(slots=True)
 class Durations:
-    """How often something took how long.
+    """A histogram of durations.
 
     Attributes:
-        text: What it means.
-        counts: Up to each of `BOUNDS_S`, and above the last.
-        sum_s: All durations together.
+        text: The help text.
+        counts: One count per bucket of `BOUNDS_S`, and one above the last bound.
+        sum_s: The sum of all durations.
     """
 
     text: str
@@ -60,7 +60,7 @@ class Durations:
     sum_s: float = 0.0
 
     def observe(self, duration_s: float) -> None:
-        """Count one."""
+        """Record one duration."""
         self.counts[bisect_left(BOUNDS_S, duration_s)] += 1
         self.sum_s += duration_s
 
@@ -70,16 +70,16 @@ class Metrics:
 
     def __init__(self) -> None:
         """Start at zero."""
-        self._leading = _single("1 while this scheduler leads")
-        self._rounds = _single("Rounds of the leader", is_counter=True)
+        self._leading = _unlabelled("1 while this scheduler leads")
+        self._rounds = _unlabelled("Rounds of the leader", is_counter=True)
         self._round_s = Durations("Time of a round, planning and commits")
         self._commit_s = Durations("Time of one transaction of the leader")
-        self._conflicts = _single("Commits that found another writer", is_counter=True)
+        self._conflicts = _unlabelled("Commits that found another writer", is_counter=True)
         self._tasks = Numbers(
             "Tasks that the leader created, stopped or moved", ("action",), is_counter=True
         )
-        self._unplaced = _single("Slots without room, in the last round")
-        self._revision = _single("Revision of the store in this copy")
+        self._unplaced = _unlabelled("Slots without room, in the last round")
+        self._revision = _unlabelled("Revision of the store in this copy")
         self._store_bytes = Numbers("Database of an etcd server", ("server", "part"))
         self._store_healthy = Numbers(
             "1 while an etcd server answers and has no alarm", ("server",)
@@ -138,7 +138,7 @@ class Metrics:
             self._tasks.add(count, action)
 
     def observe_store(self, status: StoreStatus) -> None:
-        """Note size and health of the store's servers; others are forgotten."""
+        """Record size and health of the etcd members, dropping those no longer listed."""
         sizes: dict[Labels, float] = {}
         health: dict[Labels, float] = {}
         for member in status.members:
@@ -148,17 +148,19 @@ class Metrics:
         self._store_bytes.values, self._store_healthy.values = sizes, health
 
     def observe_scaling(self, found: Mapping[ServiceKey, ServiceScaling]) -> None:
-        """Note how services are scaled automatically; others are forgotten."""
+        """Record the autoscaling state of services, dropping those no longer listed."""
         scaled: dict[Labels, float] = {}
         load: dict[Labels, float] = {}
-        for key, each in found.items():
+        for key, scaling in found.items():
             service = (key.project, key.service)
-            scaled[*service, "decided"] = each.replicas
-            scaled[*service, "min"] = each.replicas_min
-            scaled[*service, "max"] = each.replicas_max
-            for wish in each.wishes:
-                if wish.measured is not None:
-                    load[*service, wish.target] = wish.measured / wish.goal
+            scaled[*service, "decided"] = scaling.replicas
+            scaled[*service, "min"] = scaling.replicas_min
+            scaled[*service, "max"] = scaling.replicas_max
+            for recommendation in scaling.wishes:
+                if recommendation.measured is not None:
+                    load[*service, recommendation.target] = (
+                        recommendation.measured / recommendation.goal
+                    )
         self._scaled.values, self._load.values = scaled, load
 
     def observe_nodes(self, counts: dict[NodeCondition, int]) -> None:
@@ -167,6 +169,6 @@ class Metrics:
             self._nodes.set(counts.get(condition, 0), condition.name.lower())
 
 
-def _single(text: str, *, is_counter: bool = False) -> Numbers:
+def _unlabelled(text: str, *, is_counter: bool = False) -> Numbers:
     """Return a metric without labels, at zero."""
     return Numbers(text, is_counter=is_counter, values={(): 0.0})

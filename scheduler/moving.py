@@ -1,10 +1,10 @@
-"""Moves a cluster from an etcd of its own into one that dray runs, where it has certificates.
+"""Migrates a cluster from external etcd to managed etcd, giving it a CA (`dray secure`).
 
-    tell the nodes ─▶ close the old store ─▶ copy, sealing secrets ─▶ found: authority, first user
+    notify nodes ─▶ close the old store ─▶ copy, encrypting secrets ─▶ bootstrap CA and first user
 
-A scheduler without a cluster record ends, so nobody writes to the old etcd while it is copied.
-Whatever fails before the last step puts that record back, and the cluster goes on as it was. Nodes
-need no scheduler meanwhile.
+A scheduler exits when the cluster record is missing, so nothing writes to the old etcd during the
+copy. Any failure before the last step restores that record, and the cluster continues unchanged.
+Nodes need no scheduler meanwhile.
 """
 
 from __future__ import annotations
@@ -67,12 +67,12 @@ from dray.views import JoinToken, TokenKind
 __all__ = ["Stores", "Target", "close", "copy", "move", "move_in", "reopen"]
 
 TOKEN_S: Final = 3_600.0  # for a machine that is just restarting
-TOLD_WITHIN_S: Final = 60.0  # after a try that was broken off schedulers have to start first
-ENDED_WITHIN_S: Final = 30.0  # of schedulers: a lease of one that was killed ends by itself
+TOLD_WITHIN_S: Final = 60.0  # after an interrupted attempt, schedulers must start first
+ENDED_WITHIN_S: Final = 30.0  # long enough for a killed scheduler's lease to expire
 LOOK_AGAIN_S: Final = 0.1
 _OVERHEAD_BYTES: Final = 1_024  # of a write beside its value
-# They belong to schedulers that run, to keys of secrets that are replaced, or are recreated.
-_LEFT_BEHIND: Final = frozenset(
+# These records belong to running schedulers or to the replaced secrets keys, or are recreated.
+_SKIPPED_KINDS: Final = frozenset(
     {
         Kind.CLUSTER,
         Kind.KEYRING,
@@ -87,14 +87,14 @@ _LEFT_BEHIND: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Where a cluster goes.
+    """The destination of a migration.
 
     Attributes:
         store: Address of the new etcd.
-        tls: What that takes.
-        scheduler: Where a scheduler will answer.
-        secrets_key: Seals secrets and the authorities' keys.
-        store_authority: Signs the certificates of the new etcd's members.
+        tls: Client TLS configuration for it.
+        scheduler: Address of the new scheduler.
+        secrets_key: Encrypts secrets and the private keys of the CAs.
+        store_authority: The CA for the new etcd's members.
         admin: Name of the first user.
     """
 
@@ -107,7 +107,7 @@ class Target:
 
 
 async def move(settings: SchedulerSettings, target: Target) -> Founded:
-    """Move the cluster of a scheduler; an earlier try that was broken off is completed.
+    """Migrate a scheduler's cluster, completing an interrupted earlier attempt if there is one.
 
     Raises:
         FailedPrecondition: There is no cluster, or its schedulers are an older release.
@@ -120,9 +120,9 @@ async def move(settings: SchedulerSettings, target: Target) -> Founded:
         if (await new.get(CLUSTER)).item is not None:
             return await found_earlier(new, sealer)
         opener = NO_SEALER
-        if settings.secrets_key is not None:  # before the scheduler ends: systemd may lend it
+        if settings.secrets_key is not None:  # read early: a systemd credential goes with its unit
             opener = Sealer(await asyncio.to_thread(read_keys, settings.secrets_key))
-        old = _former_store(settings)
+        old = _open_old_store(settings)
         try:
             return await move_in(Stores(old, opener, new, sealer), target, clock)
         finally:
@@ -131,7 +131,7 @@ async def move(settings: SchedulerSettings, target: Target) -> Founded:
         await new.close()
 
 
-def _former_store(settings: SchedulerSettings) -> EtcdStore:
+def _open_old_store(settings: SchedulerSettings) -> EtcdStore:
     tls = None
     if settings.etcd_ca is not None:
         tls = read_authority(settings.etcd_ca)
@@ -145,7 +145,7 @@ def _former_store(settings: SchedulerSettings) -> EtcdStore:
 
 @dataclass(frozen=True, slots=True)
 class Stores:
-    """Both stores, and what opens and seals the secrets in them."""
+    """The old and new stores, with the keys that decrypt and encrypt their secrets."""
 
     old: Store
     opener: Sealer
@@ -154,46 +154,46 @@ class Stores:
 
 
 async def move_in(stores: Stores, target: Target, clock: Clock) -> Founded:
-    """Move a cluster from one store to another; what is in the new one is replaced.
+    """Migrate a cluster between two stores, replacing the contents of the new one.
 
     Raises:
-        DrayError: It goes on in the old store, unless the message says otherwise.
+        DrayError: The cluster continues in the old store, unless the message says otherwise.
     """
     now_unix_s = clock.unix_s()
     authority = Authority.new(now_unix_s)
     worker, manager = (Token.new(authority.key.public_key()) for _ in range(2))
-    await reopen(stores.old)  # an earlier try that was broken off
+    await reopen(stores.old)  # undo an interrupted attempt
     await _announce(stores.old, MoveRecord(str(target.scheduler), worker.text, manager.text), clock)
     try:
         await close(stores.old, clock)
         cluster, keyring = await copy(stores)
         tokens = (
-            _record(worker, TokenKind.WORKER, target.admin, now_unix_s),
-            _record(manager, TokenKind.MANAGER, target.admin, now_unix_s),
+            _token_record(worker, TokenKind.WORKER, target.admin, now_unix_s),
+            _token_record(manager, TokenKind.MANAGER, target.admin, now_unix_s),
         )
         beginning = Beginning(
             cluster, keyring, authority, target.store_authority, target.admin, tokens
         )
         return await found_with(stores.new, stores.sealer, beginning, now_unix_s)
     except BaseException:
-        await asyncio.shield(_back(stores))
+        await asyncio.shield(_roll_back(stores))
         raise
 
 
-def _record(token: Token, kind: TokenKind, admin: str, now_unix_s: float) -> TokenRecord:
-    own = token.own_authority(now_unix_s)
-    shown = JoinToken(
-        token_id_of(own.key.public_key()),
+def _token_record(token: Token, kind: TokenKind, admin: str, now_unix_s: float) -> TokenRecord:
+    token_ca = token.own_authority(now_unix_s)
+    join_token = JoinToken(
+        token_id_of(token_ca.key.public_key()),
         kind,
         created_unix_s=now_unix_s,
         expires_unix_s=now_unix_s + TOKEN_S,
         created_by=admin,
     )
-    return TokenRecord(shown, own.pem)
+    return TokenRecord(join_token, token_ca.pem)
 
 
 async def _announce(store: Store, record: MoveRecord, clock: Clock) -> None:
-    """Let the leader tell all nodes where they will be let in, and wait until it has.
+    """Have the leader send the new address and join tokens to all nodes, and wait for it.
 
     Raises:
         FailedPrecondition: No leader does. Nothing has changed.
@@ -210,8 +210,8 @@ async def _announce(store: Store, record: MoveRecord, clock: Clock) -> None:
         await clock.sleep(LOOK_AGAIN_S)
 
 
-async def _back(stores: Stores) -> None:
-    """Let the cluster go on in the old store, and only there."""
+async def _roll_back(stores: Stores) -> None:
+    """Make the old store the cluster's only store again."""
     try:
         await stores.new.commit(Txn((), (Delete(CLUSTER),)))
         await reopen(stores.old)
@@ -223,7 +223,7 @@ async def _back(stores: Stores) -> None:
 
 
 async def close(store: Store, clock: Clock) -> None:
-    """Take the cluster's record away, and wait until all schedulers have ended.
+    """Remove the cluster record, and wait until all schedulers have exited.
 
     Raises:
         FailedPrecondition: There is no cluster, or a scheduler goes on: then the record is back.
@@ -240,7 +240,7 @@ async def close(store: Store, clock: Clock) -> None:
     if not isinstance(outcome, Committed):
         raise FailedPrecondition("the cluster was changed at the same time", hint="run it again")
     began_s = clock.monotonic_s()
-    while running := await _running(store, outcome.revision):
+    while running := await _running_schedulers(store, outcome.revision):
         if clock.monotonic_s() - began_s > ENDED_WITHIN_S:
             await reopen(store)
             raise FailedPrecondition(
@@ -250,7 +250,7 @@ async def close(store: Store, clock: Clock) -> None:
         await clock.sleep(LOOK_AGAIN_S)
 
 
-async def _running(store: Store, closed: StoreRevision) -> list[str]:
+async def _running_schedulers(store: Store, closed: StoreRevision) -> list[str]:
     """Return the addresses of the schedulers that have run since before the cluster was closed.
 
     Those that were started again since then have read nothing, and so write nothing.
@@ -264,7 +264,7 @@ async def _running(store: Store, closed: StoreRevision) -> list[str]:
 
 
 async def reopen(store: Store) -> None:
-    """Put the cluster's record back, if it was taken away: schedulers go on when they start.
+    """Restore the cluster record if `close` removed it, so that schedulers can start again.
 
     Raises:
         DrayError: Those of the store.
@@ -276,7 +276,7 @@ async def reopen(store: Store) -> None:
 
 
 async def copy(stores: Stores) -> tuple[ClusterRecord, KeyringRecord]:
-    """Copy all but the records that make it a cluster; return those.
+    """Copy everything except the cluster record and the keyring; return those two.
 
     The cluster's generation is raised, since the new store counts revisions anew: nodes follow its
     leader whatever they have seen.
@@ -286,36 +286,36 @@ async def copy(stores: Stores) -> tuple[ClusterRecord, KeyringRecord]:
         DrayError: Those of both stores.
     """
     old, new = stores.old, stores.new
-    left = (await new.list(ROOT)).items  # by an earlier try
-    await _write(new, (Delete(item.key) for item in left))
+    leftovers = (await new.list(ROOT)).items  # by an earlier try
+    await _commit_in_batches(new, (Delete(item.key) for item in leftovers))
     listing = await old.list(ROOT)
-    found = {item.key: item for item in listing.items}
-    if MOVED not in found or KEYRING not in found:
+    items = {item.key: item for item in listing.items}
+    if MOVED not in items or KEYRING not in items:
         raise FailedPrecondition("there is no cluster in the scheduler's etcd")
-    cluster = decode_as(found[MOVED], ClusterRecord)
-    keyring = decode_as(found[KEYRING], KeyringRecord)
+    cluster = decode_as(items[MOVED], ClusterRecord)
+    keyring = decode_as(items[KEYRING], KeyringRecord)
     generation = cluster.generation + 1
-    await _write(
+    await _commit_in_batches(
         new,
         (
-            Put(item.key, _as_there(item, stores, generation))
+            Put(item.key, _convert_value(item, stores, generation))
             for item in listing.items
-            if item.key != MOVED and not _stays(item.key)
+            if item.key != MOVED and not _is_skipped(item.key)
         ),
     )
     return dataclasses.replace(cluster, generation=generation), keyring
 
 
-def _stays(key: str) -> bool:
+def _is_skipped(key: str) -> bool:
     parsed = parse_key(key)
-    return parsed is not None and parsed.kind in _LEFT_BEHIND
+    return parsed is not None and parsed.kind in _SKIPPED_KINDS
 
 
-def _as_there(item: Item, stores: Stores, generation: int) -> bytes:
-    """Return a value as it is in the new store; one that cannot be read stays as it is.
+def _convert_value(item: Item, stores: Stores, generation: int) -> bytes:
+    """Convert a value for the new store; an unreadable value is copied unchanged.
 
-    Secrets are sealed. Assignments are of the new generation: a node refuses one whose revision is
-    lower than what it has seen, and revisions begin again.
+    Secrets are re-encrypted. Assignments get the new generation, because revisions restart in the
+    new store and a node rejects a revision lower than one that it has seen.
     """
     parsed = parse_key(item.key)
     kind = None if parsed is None else parsed.kind
@@ -331,8 +331,8 @@ def _as_there(item: Item, stores: Stores, generation: int) -> bytes:
             return encode(dataclasses.replace(assignment, epoch=Epoch(generation, 0)))
         if kind is Kind.STAGED:
             writes = tuple(
-                _write_as_there(each, item, stores, generation)
-                for each in decode_as(item, StagedRecord).writes
+                _convert_staged_write(write, item, stores, generation)
+                for write in decode_as(item, StagedRecord).writes
             )
             return encode(StagedRecord(writes))
     except DrayError:
@@ -340,23 +340,27 @@ def _as_there(item: Item, stores: Stores, generation: int) -> bytes:
     return item.value
 
 
-def _write_as_there(write: StagedWrite, item: Item, stores: Stores, generation: int) -> StagedWrite:
+def _convert_staged_write(
+    write: StagedWrite, item: Item, stores: Stores, generation: int
+) -> StagedWrite:
     if write.value is None:
         return write
     as_item = dataclasses.replace(item, key=write.key, value=write.value)
-    return dataclasses.replace(write, value=_as_there(as_item, stores, generation))
+    return dataclasses.replace(write, value=_convert_value(as_item, stores, generation))
 
 
-async def _write(store: Store, operations: Iterable[Operation]) -> None:
-    """Carry out writes in as few transactions as etcd takes."""
+async def _commit_in_batches(store: Store, operations: Iterable[Operation]) -> None:
+    """Commit operations in as few transactions as etcd's limits allow."""
     batch: list[Operation] = []
     size_bytes = 0
-    for each in operations:
-        each_bytes = _OVERHEAD_BYTES + (len(each.value) if isinstance(each, Put) else 0)
-        if batch and (len(batch) == TXN_KEYS_MAX or size_bytes + each_bytes > TXN_BYTES_MAX):
+    for operation in operations:
+        operation_bytes = _OVERHEAD_BYTES + (
+            len(operation.value) if isinstance(operation, Put) else 0
+        )
+        if batch and (len(batch) == TXN_KEYS_MAX or size_bytes + operation_bytes > TXN_BYTES_MAX):
             await store.commit(Txn((), tuple(batch)))
             batch, size_bytes = [], 0
-        batch.append(each)
-        size_bytes += each_bytes
+        batch.append(operation)
+        size_bytes += operation_bytes
     if batch:
         await store.commit(Txn((), tuple(batch)))

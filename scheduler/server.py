@@ -1,4 +1,4 @@
-"""Puts a scheduler together, starts it and stops it."""
+"""Wires the scheduler's components together, and starts and stops them."""
 
 from __future__ import annotations
 
@@ -94,15 +94,15 @@ if TYPE_CHECKING:  # their packages would stay in the daemon's memory
 __all__ = ["Server"]
 
 NODE_SERVICE_NAME: Final = "dray.api.v1.NodeService"
-STOP_GRACE_S: Final = 2.0  # for calls that are being answered when the scheduler stops
+STOP_GRACE_S: Final = 2.0  # for calls in flight when the scheduler stops
 STORE_AGAIN_S: Final = 1.0
-_NO_STORE: Final = (
+_NO_STORE_HINT: Final = (
     "start the other managers; if the cluster was recovered without this one: `dray readdress "
     "ADDRESS`; if they are lost for good: `dray recover-quorum`"
 )
-NEWS_EVERY_S: Final = 1.0  # how often the API's view of nodes is refreshed in any case
-# Of the election's own client: a renewal must have failed twice before the lease is in danger.
-ELECTION_CALL_S: Final = 0.4  # of the lease's time
+NEWS_EVERY_S: Final = 1.0  # the API's view of nodes is refreshed at least this often
+# Timeout of the election's etcd client: two renewals can fail before the lease is at risk.
+ELECTION_CALL_S: Final = 0.4  # fraction of the lease TTL
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +132,7 @@ class Server:
         self._metrics = Metrics()
         self._began_unix_s = self._clock.unix_s()
         self._stores: weakref.WeakSet[EtcdStore] = weakref.WeakSet()
-        self._etcd_tls: Tls | None = None  # what is shown to etcd from now on
+        self._etcd_tls: Tls | None = None  # the current client certificate for etcd
         self._absent: AbsentManagers | None = None  # only with a managed etcd
 
     async def run(self) -> None:
@@ -149,30 +149,30 @@ class Server:
             await wait_while_superseded(_etcd_data(files), stop, self._clock, self._log)
         tls = await _read_tls(settings.tls_files)
         self._etcd_tls = await asyncio.to_thread(self._read_etcd_tls)
-        memory = await asyncio.to_thread(StateFile.open, settings.data_dir, self._ids)
+        state_file = await asyncio.to_thread(StateFile.open, settings.data_dir, self._ids)
         async with contextlib.AsyncExitStack() as stack:
-            stack.callback(memory.close)
-            parts = await stack.enter_async_context(self._parts(memory))
-            certificates = await self._certificates(parts, memory) if tls is None else None
+            stack.callback(state_file.close)
+            parts = await stack.enter_async_context(self._parts(state_file))
+            certificates = await self._load_certificates(parts, state_file) if tls is None else None
             if files is not None and certificates is not None and certificates.has_store:
                 if is_ip(settings.advertise.host):
                     await wait_for_address(settings.advertise.host, self._clock, self._log)
                 self._absent = self._absent_managers(parts, files, certificates)
-            await stack.enter_async_context(self._serving(parts, memory, tls, certificates))
+            await stack.enter_async_context(self._serving(parts, state_file, tls, certificates))
             metrics = MetricsServer(self._make_exposition, settings.metrics_listen)
             await asyncio.to_thread(metrics.start)
             stack.callback(metrics.stop)
             self._log.info(
                 "scheduler started",
-                scheduler_id=memory.scheduler_id,
+                scheduler_id=state_file.scheduler_id,
                 address=str(settings.advertise),
                 version=__version__,
             )
-            await self._supervise(parts, memory, certificates)
+            await self._supervise(parts, state_file, certificates)
 
     @property
     def _etcd_files(self) -> TlsFiles | None:
-        """The files of what is shown to etcd; None: it takes a password, or asks nobody."""
+        """The client TLS files for etcd; None if it uses a password or no authentication."""
         settings = self._settings
         if settings.etcd_ca is None or settings.etcd_cert is None or settings.etcd_key is None:
             return None
@@ -184,8 +184,8 @@ class Server:
         authority = self._settings.etcd_ca
         return None if authority is None else read_authority(authority)
 
-    async def _show_to_etcd(self, tls: Tls) -> None:
-        """Show other certificates to etcd from now on."""
+    async def _set_etcd_tls(self, tls: Tls) -> None:
+        """Switch all etcd clients to new certificates."""
         self._etcd_tls = tls
         for store in tuple(self._stores):
             await store.show(tls)
@@ -196,14 +196,14 @@ class Server:
         sealer = await _read_sealer(self._settings.secrets_key)
         ttl_s = math.ceil(self._settings.lease_ttl_s)
         call_s = ttl_s * ELECTION_CALL_S
-        # Half of it for one server: a slow disk answers late, and repeated calls make it slower.
+        # Half the timeout per server: a slow disk responds late, and retries make it slower.
         half_s = call_s / 2
         quick = EtcdLimits(
             call_s, attempt_s=half_s, write_s=call_s, again_s=half_s, connect_s=half_s
         )
-        store, election_store = self._store(None), self._store(quick)
+        store, election_store = self._new_store_client(None), self._new_store_client(quick)
         keeper = LeaseKeeper(
-            lambda: self._store(quick), ttl_s=ttl_s, clock=self._clock, log=self._log
+            lambda: self._new_store_client(quick), ttl_s=ttl_s, clock=self._clock, log=self._log
         )
         executor = ThreadPoolExecutor(1, thread_name_prefix="plan")
         mirror = Mirror(store, clock=self._clock, rng=self._rng, log=self._log)
@@ -246,14 +246,14 @@ class Server:
             await election_store.close()
             await store.close()
 
-    async def _certificates(self, parts: _Parts, memory: StateFile) -> Certificates | None:
-        """Return what issues certificates; None: the cluster has no authority of its own.
+    async def _load_certificates(self, parts: _Parts, memory: StateFile) -> Certificates | None:
+        """Return the certificate issuer; None if the cluster has no CA.
 
-        Beyond this machine a scheduler without certificates and without `insecure` needs it, so it
-        waits for the store.
+        A scheduler that listens beyond loopback without TLS files or `insecure` needs the issuer,
+        so this waits for the store.
 
         Raises:
-            FailedPrecondition: This scheduler cannot open the authority's key.
+            FailedPrecondition: This scheduler cannot decrypt the CA's key.
         """
         if self._settings.insecure or is_loopback(self._settings.listen.host):
             return None
@@ -261,12 +261,14 @@ class Server:
             try:
                 item = (await parts.store.get(AUTHORITY)).item
                 if parts.secrets_keys is not None:
-                    await parts.secrets_keys.learn()  # one may have sealed the authority
+                    await parts.secrets_keys.learn()  # a newer key may have encrypted the CA
                 break
             except DrayError as error:
                 if not error.retryable:
                     raise
-                self._log.warning("the store does not answer", error=str(error), hint=_NO_STORE)
+                self._log.warning(
+                    "the store does not answer", error=str(error), hint=_NO_STORE_HINT
+                )
                 await self._clock.sleep(STORE_AGAIN_S)
         if item is None:
             return None
@@ -282,7 +284,7 @@ class Server:
     def _absent_managers(
         self, parts: _Parts, files: TlsFiles, certificates: Certificates
     ) -> AbsentManagers:
-        """Return what stops this manager if the cluster was recovered without it."""
+        """Build the check that stops this manager if the cluster was recovered without it."""
         address = self._settings.advertise
 
         async def compare(peer: HostPort, cluster: ClusterRecord) -> int | None:
@@ -314,10 +316,10 @@ class Server:
             await self._absent.has_compared.wait()
         await parts.election.run(lambda term: self._lead(parts, term))
 
-    def _store(self, limits: EtcdLimits | None) -> EtcdStore:
+    def _new_store_client(self, limits: EtcdLimits | None) -> EtcdStore:
         password = self._settings.etcd_password.get_secret_value()
-        # A client that is made late begins with the servers that the others have learnt of.
-        known = next((each.addresses for each in tuple(self._stores)), None)
+        # A client created later starts with the servers that the others have discovered.
+        known = next((client.addresses for client in tuple(self._stores)), None)
         store = EtcdStore(
             known or [url.address for url in self._settings.etcd],
             self._etcd_tls,
@@ -338,15 +340,15 @@ class Server:
         tls: Tls | None,
         certificates: Certificates | None,
     ) -> AsyncIterator[None]:
-        """Answer users and nodes until the block ends."""
+        """Serve the API to users and nodes until the block exits."""
         settings = self._settings
-        shown = tls if certificates is None else certificates.serving
-        bound = server(settings.listen, shown, insecure=settings.insecure)
+        server_tls = tls if certificates is None else certificates.serving
+        bound = server(settings.listen, server_tls, insecure=settings.insecure)
         callers = Callers(lambda: parts.mirror.snapshot, has_authority=certificates is not None)
 
         def channel_to(address: HostPort) -> grpc.aio.Channel:
-            own = tls if certificates is None else certificates.calling()
-            return client_channel(address, own, insecure=settings.insecure)
+            client_tls = tls if certificates is None else certificates.calling()
+            return client_channel(address, client_tls, insecure=settings.insecure)
 
         has_store = certificates is not None and certificates.has_store
         runs_store = has_store and self._etcd_files is not None
@@ -367,7 +369,7 @@ class Server:
             callers,
             certificates,
             tuple(str(url) for url in settings.etcd if not is_loopback(url.address.host)),
-            await asyncio.to_thread(_is_replaceable, settings.secrets_key),
+            await asyncio.to_thread(_is_directory_writable, settings.secrets_key),
             self._remove_member if runs_store else None,
             lambda: b"" if self._etcd_tls is None else self._etcd_tls.cert,
             (lambda: current_status(parts.store, settings.etcd[0].address)) if runs_store else None,
@@ -388,7 +390,7 @@ class Server:
             await api.close()
 
     async def _remove_member(self, name: str) -> None:
-        """Take a machine's etcd out of the store, if it has one; the last one stays."""
+        """Remove a node's etcd member, if it has one, unless that is the last member."""
         known = {address: None for store in self._stores for address in store.addresses}
         members = EtcdMembers(tuple(known), self._etcd_tls)
         try:
@@ -416,7 +418,7 @@ class Server:
                 parts.mirror, memory.scheduler_id, parts.election.prove_death, self._clock
             ),
         )
-        supervisor.add("news", lambda: self._renew_news(parts))
+        supervisor.add("news", lambda: self._refresh_status(parts))
         secrets_keys = parts.secrets_keys
         if secrets_keys is not None:
             supervisor.add("secrets keys", lambda: secrets_keys.run(parts.mirror, self._clock))
@@ -436,17 +438,17 @@ class Server:
                 memory.scheduler_id,
                 parts.sealer,
                 parts.store,
-                self._show_to_etcd,
+                self._set_etcd_tls,
                 lambda: all_answer(parts.store, self._etcd_tls),
                 self._log,
             )
             supervisor.add("store identity", lambda: identity.run(parts.mirror, self._clock))
-            if (backups := self._backups(parts, memory)) is not None:
+            if (backups := self._new_daily_backups(parts, memory)) is not None:
                 supervisor.add("backups", backups.run)
         await supervisor.run()
 
-    def _backups(self, parts: _Parts, memory: StateFile) -> DailyBackups | None:
-        """Return what saves the cluster every day; None: the settings want none."""
+    def _new_daily_backups(self, parts: _Parts, memory: StateFile) -> DailyBackups | None:
+        """Build the daily backup loop; None if backups are disabled."""
         settings = self._settings
         if not settings.backup_keep or settings.secrets_key is None:
             return None
@@ -501,11 +503,11 @@ class Server:
         supervisor.add("nodes", lambda: parts.nodes.run(streams))
         supervisor.add("rounds", lambda: rounds().run())
         supervisor.add("grants", lambda: streams.granting.run(parts.store, term.fence))
-        supervisor.add("scaling", lambda: self._scaling(parts, term).run())
-        self._add_evening(supervisor, parts, term)
+        supervisor.add("scaling", lambda: self._new_scaling_loop(parts, term).run())
+        self._add_rebalancing(supervisor, parts, term)
         self._add_ingress(supervisor, parts, term, streams)
-        self._add_upkeep(supervisor, parts, term)
-        loading = asyncio.create_task(asyncio.to_thread(_load_arrays), name="load arrays")
+        self._add_store_maintenance(supervisor, parts, term)
+        loading = asyncio.create_task(asyncio.to_thread(_import_numpy), name="load arrays")
         try:
             await supervisor.run()
         finally:
@@ -515,8 +517,10 @@ class Server:
             parts.nodes.end()
             unfreeze_all()
 
-    def _add_upkeep(self, supervisor: Supervisor, parts: _Parts, term: LeaderTerm) -> None:
-        """Add what keeps the store tidy while this scheduler leads."""
+    def _add_store_maintenance(
+        self, supervisor: Supervisor, parts: _Parts, term: LeaderTerm
+    ) -> None:
+        """Add the leader's store maintenance: compaction, clean-up and re-encryption."""
         supervisor.add(
             "compaction",
             lambda: compact_store(
@@ -538,8 +542,8 @@ class Server:
             ),
         )
 
-    def _add_evening(self, supervisor: Supervisor, parts: _Parts, term: LeaderTerm) -> None:
-        """Add what uses machines evenly, and asks for more or fewer of them."""
+    def _add_rebalancing(self, supervisor: Supervisor, parts: _Parts, term: LeaderTerm) -> None:
+        """Add the rebalancing loop and the `on_scale` cluster autoscaling hook."""
         rebalancing = Rebalancing(
             term.fence,
             store=parts.store,
@@ -564,8 +568,8 @@ class Server:
         )
         supervisor.add("on_scale", hook.run)
 
-    def _scaling(self, parts: _Parts, term: LeaderTerm) -> ScalingLoop:
-        """Return what scales services in a term."""
+    def _new_scaling_loop(self, parts: _Parts, term: LeaderTerm) -> ScalingLoop:
+        """Build the service autoscaling loop for a leader term."""
 
         def on_news(found: Mapping[ServiceKey, ServiceScaling]) -> None:
             parts.leadership.note_scaling(found)
@@ -586,17 +590,17 @@ class Server:
     def _add_ingress(
         self, supervisor: Supervisor, parts: _Parts, term: LeaderTerm, streams: NodeStreams
     ) -> None:
-        """Add what a leader does for the cluster's proxies."""
+        """Add the leader's ingress loops: certificates and proxy configuration."""
 
         def tasks() -> TaskIndex | None:
             memory = parts.leadership.memory()
             return None if memory is None else memory.tasks
 
         def proxies() -> tuple[str, ...]:
-            found = (streams.observations.info(each) for each in sorted(proxy_nodes(tasks())))
-            return tuple(info.advertise_address for info in found if info is not None)
+            infos = (streams.observations.info(node_id) for node_id in sorted(proxy_nodes(tasks())))
+            return tuple(info.advertise_address for info in infos if info is not None)
 
-        around = Surroundings(
+        dependencies = Surroundings(
             parts.store,
             parts.mirror,
             parts.sealer,
@@ -607,7 +611,7 @@ class Server:
             self._clock,
             self._log,
         )
-        supervisor.add("ingress certificates", lambda: IngressCertificates(around).run())
+        supervisor.add("ingress certificates", lambda: IngressCertificates(dependencies).run())
         supervisor.add(
             "ingress",
             lambda: tell_proxies(
@@ -615,7 +619,7 @@ class Server:
             ),
         )
 
-    async def _renew_news(self, parts: _Parts) -> None:
+    async def _refresh_status(self, parts: _Parts) -> None:
         """Refresh the API's view of nodes, and the metrics, until cancelled."""
         while True:
             parts.leadership.refresh()
@@ -624,8 +628,8 @@ class Server:
             await sleep_in_step(self._clock, NEWS_EVERY_S)
 
 
-def _load_arrays() -> None:
-    """Import numpy, which schedulers do without that do not lead: the first plan finds it there."""
+def _import_numpy() -> None:
+    """Import numpy ahead of the first plan; followers never need it."""
     arrays.load()
     trim_heaps()
 
@@ -635,7 +639,7 @@ def _etcd_data(files: TlsFiles) -> Path:
     return files.ca.with_name("etcd")
 
 
-def _is_replaceable(path: Path | None) -> bool:
+def _is_directory_writable(path: Path | None) -> bool:
     """Return whether a file can be written again. systemd's credentials cannot."""
     return path is not None and os.access(path.parent, os.W_OK)
 

@@ -1,4 +1,4 @@
-"""The settings of `dray scheduler run`."""
+"""Defines and validates the settings of `dray scheduler run`."""
 
 from __future__ import annotations
 
@@ -165,11 +165,13 @@ class SchedulerSettings(DaemonSettings):
             raise relation_error(("advertise",), "advertise needs the port that others connect to")
         if self.advertise.host in ("0.0.0.0", "::"):  # noqa: S104  (refused, not bound)
             raise relation_error(("advertise",), f"nobody can connect to {self.advertise}")
-        own = ("etcd_cert", "etcd_key")
+        etcd_fields = ("etcd_cert", "etcd_key")
         if bool(self.etcd_cert) != bool(self.etcd_key):
-            raise relation_error(own, "etcd_cert and etcd_key go together")
+            raise relation_error(etcd_fields, "etcd_cert and etcd_key go together")
         if self.etcd_cert and not self.etcd_ca:
-            raise relation_error((*own, "etcd_ca"), "etcd with TLS needs its authority, etcd_ca")
+            raise relation_error(
+                (*etcd_fields, "etcd_ca"), "etcd with TLS needs its authority, etcd_ca"
+            )
         if bool(self.etcd_ca) != self.etcd[0].is_tls:
             raise relation_error(("etcd", "etcd_ca"), "https URLs and etcd_ca go together")
         if bool(self.etcd_user) != bool(self.etcd_password.get_secret_value()):

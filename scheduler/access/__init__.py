@@ -1,1 +1,1 @@
-"""Decides who may ask a scheduler for what."""
+"""Authenticates and authorizes API callers, and manages certificates and encryption keys."""

@@ -1,4 +1,4 @@
-"""Finds out who makes a call: by the certificate that its connection was opened with."""
+"""Authenticates gRPC callers by the client certificate (mTLS) of their connection."""
 
 from __future__ import annotations
 
@@ -16,32 +16,32 @@ from dray.views import Role, User
 
 __all__ = ["Callers"]
 
-_KNOWN_MAX: Final = 10_000  # certificates that are kept parsed
+_CACHED_CERTIFICATES_MAX: Final = 10_000  # certificates that are kept parsed
 _ROUNDING_S: Final = 1.0  # certificates have whole seconds
 
 
 class Callers:
-    """The callers of one scheduler."""
+    """Identifies the callers of one scheduler."""
 
     def __init__(self, snapshot: Callable[[], Snapshot], *, has_authority: bool) -> None:
-        """Look in `snapshot` for users and authorities.
+        """Use `snapshot` to look up users and CAs.
 
         Args:
-            snapshot: Returns what is stored.
-            has_authority: The scheduler shows certificates of the cluster's own authority. Else
-                whoever gets through may do everything.
+            snapshot: Returns the stored cluster state.
+            has_authority: The scheduler presents certificates of the cluster CA. Otherwise any
+                caller that can connect has full access.
         """
         self._snapshot = snapshot
         self._has_authority = has_authority
-        self._known: dict[bytes, tuple[SignedBy, bytes]] = {}
+        self._verified: dict[bytes, tuple[SignedBy, bytes]] = {}
 
     @property
     def has_authority(self) -> bool:
-        """Whether the cluster issues its certificates, so that only those who joined take part."""
+        """Whether the cluster has a CA, so that only nodes and users who joined have access."""
         return self._has_authority
 
     def of(self, context: Any) -> Caller:
-        """Return who makes a call.
+        """Return the authenticated caller of an RPC.
 
         Args:
             context: The call's, of gRPC.
@@ -52,34 +52,34 @@ class Callers:
         if not self._has_authority:
             return Caller()
         snapshot = self._snapshot()
-        found, signer = self._read(context, snapshot)
+        signed, signer = self._verify_certificate(context, snapshot)
         for token_id, token in snapshot.tokens.items():
             if token.certificate == signer:
                 return Caller(Identity(IdentityKind.TOKEN, token_id))
-        if found.identity is None or found.identity.kind is IdentityKind.TOKEN:
+        if signed.identity is None or signed.identity.kind is IdentityKind.TOKEN:
             raise PermissionDenied("this scheduler does not know the kind of this certificate")
-        if found.identity.kind is not IdentityKind.USER:
-            return Caller(found.identity)
-        user = snapshot.users.get(found.identity.name)
-        if user is not None and found.made_unix_s + _ROUNDING_S < user.valid_from_unix_s:
+        if signed.identity.kind is not IdentityKind.USER:
+            return Caller(signed.identity)
+        user = snapshot.users.get(signed.identity.name)
+        if user is not None and signed.made_unix_s + _ROUNDING_S < user.valid_from_unix_s:
             raise PermissionDenied(
                 f"this certificate of {user.name} is no longer accepted",
                 hint="log in again: `dray login`",
             )
-        return Caller(found.identity, user)
+        return Caller(signed.identity, user)
 
     def authority_of(self, context: Any) -> str:
-        """Return the id of the authority that signed a caller's certificate; empty: none is ours.
+        """Return the id of the CA that signed a caller's certificate; empty without a cluster CA.
 
         Raises:
             PermissionDenied: It is no longer trusted.
         """
         if not self._has_authority:
             return ""
-        return authority_ids(self._read(context, self._snapshot())[1])[0]
+        return authority_ids(self._verify_certificate(context, self._snapshot())[1])[0]
 
     def check_node(self, context: Any, node_id: NodeId) -> None:
-        """Check that a call of `NodeService` is made by the node that it speaks for.
+        """Check that a `NodeService` call comes from the node that it names.
 
         Raises:
             PermissionDenied: By somebody else, or with a certificate that is no longer good.
@@ -94,16 +94,16 @@ class Callers:
         )
 
     def identify(self, request: Any, context: Any) -> Caller:
-        """Return who makes a call of `ClusterService`, and note that in its header.
+        """Authenticate a `ClusterService` call, and record the caller in the request header.
 
-        What a caller has written there is replaced; only another scheduler is believed.
+        The header's caller is overwritten, unless another scheduler forwarded the call.
 
         Args:
-            request: The call, or its first message.
-            context: Of gRPC.
+            request: The request, or the first message of a stream.
+            context: The gRPC context.
 
         Raises:
-            PermissionDenied: The certificate is no longer good.
+            PermissionDenied: The certificate is no longer accepted.
         """
         caller = self.of(context)
         if (
@@ -111,22 +111,24 @@ class Callers:
             and caller.identity
             and caller.identity.kind is IdentityKind.NODE
         ):
-            caller = self._of_task(NodeId(caller.identity.name), id_text(request.header.for_task))
+            caller = self._task_caller(
+                NodeId(caller.identity.name), id_text(request.header.for_task)
+            )
         identity = caller.identity
         if identity is None or identity.kind is not IdentityKind.SCHEDULER:
             request.header.caller = identity.uri() if identity else ""
         return caller
 
-    def _of_task(self, node_id: NodeId, task_id: str) -> Caller:
-        """Return in whose name a task of a node may call, and what.
+    def _task_caller(self, node_id: NodeId, task_id: str) -> Caller:
+        """Return the user on whose behalf a task calls, with the task's access level.
 
         Raises:
-            PermissionDenied: It is not there, or has not mounted Docker's socket.
+            PermissionDenied: The task is not on that node, or has not mounted Docker's socket.
         """
         snapshot = self._snapshot()
         assignment = snapshot.assignments.get(node_id)
         tasks = assignment.tasks if assignment else ()
-        task = next((each for each in tasks if each.task_id == task_id), None)
+        task = next((task for task in tasks if task.task_id == task_id), None)
         record = None
         if task is not None:
             record = snapshot.service_revision(task.slot.service_key, task.service_revision)
@@ -137,27 +139,27 @@ class Callers:
                 "socket"
             )
         identity = Identity(IdentityKind.USER, record.by)
-        # Who applied a service was not always kept, nor is it known of one from before the cluster
-        # had users. Its program may look.
+        # Services stored by older versions, or before the cluster had users, have no recorded
+        # deployer. Their tasks get read-only access.
         user = snapshot.users.get(record.by) if record.by else User("", Role.VIEWER)
         return Caller(identity, user, access)
 
-    def _read(self, context: Any, snapshot: Snapshot) -> tuple[SignedBy, bytes]:
-        """Return what a caller's certificate says, and the certificate of who signed it."""
-        shown: bytes = context.auth_context()["x509_pem_cert"][0]
+    def _verify_certificate(self, context: Any, snapshot: Snapshot) -> tuple[SignedBy, bytes]:
+        """Verify a caller's certificate; return its contents and the signer's certificate."""
+        presented: bytes = context.auth_context()["x509_pem_cert"][0]
         authority = snapshot.authority
-        own = [each.certificate for each in authority.cluster] if authority else []
-        trusted = [*own, *(each.certificate for each in snapshot.tokens.values())]
-        known = self._known.get(shown)
+        cluster_cas = [ca.certificate for ca in authority.cluster] if authority else []
+        trusted = [*cluster_cas, *(token.certificate for token in snapshot.tokens.values())]
+        known = self._verified.get(presented)
         if known is not None and known[1] in trusted:
             return known
-        found = signed_by(shown, trusted)
-        if found is None:
+        signed = signed_by(presented, trusted)
+        if signed is None:
             raise PermissionDenied(
                 "the authority of this certificate is no longer trusted",
                 hint="join or log in again, with a new token",
             )
-        if len(self._known) >= _KNOWN_MAX:
-            self._known.clear()
-        read = self._known[shown] = (found, trusted[found.authority])
+        if len(self._verified) >= _CACHED_CERTIFICATES_MAX:
+            self._verified.clear()
+        read = self._verified[presented] = (signed, trusted[signed.authority])
         return read

@@ -1,4 +1,4 @@
-"""Issues the certificates of a cluster that is its own authority; a scheduler shows one, too."""
+"""Issues certificates from the cluster CA, including the scheduler's own TLS certificate."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ from dray.tls import Tls
 
 __all__ = ["Certificates", "opened", "resealed", "sealed"]
 
-_EVERY_S: Final = 0.25  # how soon a new token lets somebody in
-_AT_REST_S: Final = 1.0  # how soon what depends on the time is noticed
-_SET_BACK_S: Final = 60.0  # smaller corrections of the clock are ignored
-_RENEWED_AFTER: Final = 1 / 3  # of the life of a scheduler's own, at the latest
+_POLL_INTERVAL_S: Final = 0.25  # delay until a new token is accepted
+_IDLE_POLL_INTERVAL_S: Final = 1.0  # delay until an expiry is noticed
+_CLOCK_SKEW_MAX_S: Final = 60.0  # smaller corrections of the clock are ignored
+_RENEWAL_FRACTION: Final = 1 / 3  # of the validity of the scheduler's certificate
 
 
 def sealed(authority: Authority, sealer: Sealer, now_unix_s: float) -> SigningKey:
-    """Return an authority as it is stored."""
+    """Return a CA in its stored form, with the private key encrypted."""
     private = key_pem(authority.key)
     content, number = sealer.seal_bytes(private, authority.pem)
     return SigningKey(authority.pem, content, number, now_unix_s)
 
 
 def opened(key: SigningKey, sealer: Sealer) -> Authority:
-    """Return a stored authority.
+    """Decrypt a stored CA.
 
     Raises:
         FailedPrecondition: This scheduler does not have the key that it was sealed with.
@@ -46,7 +46,7 @@ def opened(key: SigningKey, sealer: Sealer) -> Authority:
 
 
 def resealed(record: AuthorityRecord, sealer: Sealer) -> AuthorityRecord:
-    """Return the authorities as they are stored with the key that seals now.
+    """Re-encrypt the private keys of all CAs with the current secrets key.
 
     Raises:
         FailedPrecondition: This scheduler does not have a key that one was sealed with.
@@ -59,18 +59,18 @@ def resealed(record: AuthorityRecord, sealer: Sealer) -> AuthorityRecord:
 
 
 @dataclass(slots=True)
-class _Own:
-    """The scheduler's own certificate, and what it was made from.
+class _SchedulerCertificate:
+    """The scheduler's certificate, and the CAs that it was issued from.
 
     Attributes:
-        record: The cluster's authorities.
-        in_use: Those that have begun to sign, the one that signs first.
-        authority: The one that signs.
-        certificate: The scheduler's.
-        endorsements: With these, whoever trusts an older authority accepts the certificate.
-        private_key: The scheduler's.
-        made_unix_s: When it was made.
-        renew_unix_s: When to make another one.
+        record: The cluster's CAs.
+        in_use: The activated CAs, the signing one first.
+        authority: The signing CA.
+        certificate: The scheduler's certificate.
+        endorsements: Cross-signatures, for peers that trust only an older CA.
+        private_key: The scheduler's private key.
+        made_unix_s: When the certificate was issued.
+        renew_unix_s: When to renew it.
     """
 
     record: AuthorityRecord
@@ -84,7 +84,7 @@ class _Own:
 
 
 class Certificates:
-    """The certificates that one scheduler issues and shows."""
+    """The certificates that one scheduler issues and presents."""
 
     def __init__(
         self,
@@ -109,96 +109,96 @@ class Certificates:
         self._scheduler_id = scheduler_id
         self._sealer = sealer
         self._now_unix_s = now_unix_s
-        self._life_s = life_s
-        self._own = self._made(record)
+        self._validity_s = life_s
+        self._own = self._issue_own_certificate(record)
         self._tokens: tuple[bytes, ...] = ()
 
     async def run(self, mirror: Mirror, clock: Clock) -> None:
-        """Follow the authorities and tokens of the store, until cancelled."""
+        """Apply changes to the stored CAs and join tokens, until cancelled."""
         while True:
             seen = mirror.revision
             with contextlib.suppress(Unavailable):  # the store is being listed
                 snapshot = mirror.snapshot
                 self.follow(snapshot.authority, snapshot.tokens)
-            await mirror.rest(seen, clock, _EVERY_S, _AT_REST_S)
+            await mirror.rest(seen, clock, _POLL_INTERVAL_S, _IDLE_POLL_INTERVAL_S)
 
     def follow(self, record: AuthorityRecord | None, tokens: Mapping[str, TokenRecord]) -> None:
-        """Take over what has changed in the store, and renew the certificate in time."""
+        """Apply changed CAs and tokens, and renew the scheduler's certificate when it is due."""
         now_unix_s, own = self._now_unix_s(), self._own
         record = record or own.record
         is_other = record != own.record or in_use(record, now_unix_s) != own.in_use
         # A certificate from before the clock was set back may not be valid yet.
-        is_current = own.made_unix_s - _SET_BACK_S <= now_unix_s < own.renew_unix_s
+        is_current = own.made_unix_s - _CLOCK_SKEW_MAX_S <= now_unix_s < own.renew_unix_s
         if is_other or not is_current:
-            self._own = self._made(record)
+            self._own = self._issue_own_certificate(record)
         self._tokens = tuple(
-            each.certificate for each in tokens.values() if each.token.admits(now_unix_s)
+            entry.certificate for entry in tokens.values() if entry.token.admits(now_unix_s)
         )
 
     @property
     def authority(self) -> Authority:
-        """The authority that signs."""
+        """The signing CA."""
         return self._own.authority
 
     @property
     def trusted(self) -> bytes:
-        """What machines and people are to trust: the authority that signs and older ones, PEM."""
-        return b"".join(each.certificate for each in self._own.in_use)
+        """The PEM trust bundle for nodes and users: the signing CA and older ones."""
+        return b"".join(ca.certificate for ca in self._own.in_use)
 
     def serving(self) -> Tls:
-        """Return what the scheduler shows to whoever connects, and whom it lets in."""
+        """Return the server-side TLS configuration: the certificate chain and trusted signers."""
         own = self._own
-        trusted = (*(each.certificate for each in own.record.cluster), *self._tokens)
+        trusted = (*(ca.certificate for ca in own.record.cluster), *self._tokens)
         return Tls(own.certificate + own.endorsements, own.private_key, b"".join(trusted))
 
     def calling(self) -> Tls:
-        """Return what it shows to other schedulers. No token makes anybody a scheduler."""
+        """Return the TLS configuration for calls to other schedulers; it trusts no join token."""
         return Tls(self._own.certificate, self._own.private_key, self.trusted, SERVER_NAME)
 
     def sign(self, request: bytes, identity: Identity) -> bytes:
-        """Return a certificate (PEM) for who made a request.
+        """Sign a certificate request for an identity; return the certificate as PEM.
 
         Raises:
             InvalidRequest: The request is malformed.
         """
         now_unix_s = self._now_unix_s()
-        return self._own.authority.sign(request, identity, now_unix_s, valid_s=self._life_s)
+        return self._own.authority.sign(request, identity, now_unix_s, valid_s=self._validity_s)
 
     @property
     def has_store(self) -> bool:
-        """Whether etcd is dray's to run."""
+        """Whether the cluster uses managed etcd."""
         return bool(self._own.record.store)
 
     def store_authority(self) -> Lineage:
-        """Return the authority of the store, which makes a machine a manager, and older ones.
+        """Return etcd's current CA, whose key only managers hold, and its predecessors.
 
         Raises:
-            FailedPrecondition: The store is the operator's own.
+            FailedPrecondition: The cluster uses external etcd.
         """
         if not self._own.record.store:
             raise FailedPrecondition(
                 "in this cluster, etcd is not managed by dray",
                 hint="join as a worker, and set up etcd and the scheduler like the existing ones",
             )
-        found = [opened(each, self._sealer) for each in self._own.record.store]
-        return Lineage.of(found, self._now_unix_s())
+        cas = [opened(key, self._sealer) for key in self._own.record.store]
+        return Lineage.of(cas, self._now_unix_s())
 
-    def _made(self, record: AuthorityRecord) -> _Own:
+    def _issue_own_certificate(self, record: AuthorityRecord) -> _SchedulerCertificate:
         now_unix_s = self._now_unix_s()
-        found = in_use(record, now_unix_s)
-        authorities = [opened(each, self._sealer) for each in found]
+        active_keys = in_use(record, now_unix_s)
+        authorities = [opened(stored, self._sealer) for stored in active_keys]
         key = new_key()
         identity = Identity(IdentityKind.SCHEDULER, self._scheduler_id)
         certificate = authorities[0].certify(
-            key.public_key(), identity, now_unix_s, valid_s=self._life_s
+            key.public_key(), identity, now_unix_s, valid_s=self._validity_s
         )
-        return _Own(
+        return _SchedulerCertificate(
             record,
-            found,
+            active_keys,
             authorities[0],
             certificate,
             endorsements(authorities, now_unix_s),
             key_pem(key),
             now_unix_s,
-            now_unix_s + min(SERVER_RENEWED_S, self._life_s * _RENEWED_AFTER),
+            now_unix_s + min(SERVER_RENEWED_S, self._validity_s * _RENEWAL_FRACTION),
         )

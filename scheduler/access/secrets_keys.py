@@ -1,4 +1,4 @@
-"""Keeps the keys of the secrets of one scheduler as the store says: in memory, and in its file."""
+"""Syncs a scheduler's secrets encryption keys from the store to memory and to its key file."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ from dray.scheduler.store.mirror import Mirror
 
 __all__ = ["SecretsKeys"]
 
-_EVERY_S: Final = 0.25  # others seal with a new key as soon as that
-_AT_REST_S: Final = 30.0
-_AGAIN_S: Final = 30.0  # after a failure to write the file
+_POLL_INTERVAL_S: Final = 0.25  # other schedulers may use a new key this soon
+_IDLE_POLL_INTERVAL_S: Final = 30.0
+_RETRY_INTERVAL_S: Final = 30.0  # after a failure to write the file
 
 
 class SecretsKeys:
-    """The keys of one scheduler."""
+    """The secrets encryption keys of one scheduler."""
 
     def __init__(
         self, sealer: Sealer, path: Path, scheduler_id: SchedulerId, store: Store, log: Logger
     ) -> None:
-        """Begin with those of the sealer, which are in a file.
+        """Start with the sealer's keys, which were read from the key file.
 
         Args:
             sealer: Gets the keys.
@@ -51,39 +51,39 @@ class SecretsKeys:
         self._written = sealer.keys
 
     async def learn(self) -> None:
-        """Open keys that were made while this scheduler was away.
+        """Decrypt keys that were added while this scheduler was down.
 
         Raises:
-            FailedPrecondition: It was away for too long: the older ones were forgotten.
-            DrayError: The store does not answer.
+            FailedPrecondition: All keys that it holds have been retired meanwhile.
+            DrayError: The store does not respond.
         """
         item = (await self._store.get(SEALING)).item
         if item is not None:
-            self._take(decode_as(item, SealingRecord))
+            self._load_keys(decode_as(item, SealingRecord))
 
     async def run(self, mirror: Mirror, clock: Clock) -> None:
         """Follow the store until cancelled."""
         while True:
-            seen, most_s = mirror.revision, _AT_REST_S
+            seen, wait_max_s = mirror.revision, _IDLE_POLL_INTERVAL_S
             try:
                 snapshot = mirror.snapshot
                 if snapshot.sealing is not None:
-                    await self._follow(snapshot.sealing, snapshot.mod_revisions[SEALING])
+                    await self._sync(snapshot.sealing, snapshot.mod_revisions[SEALING])
             except Unavailable:
-                most_s = _EVERY_S  # the store is being listed, or does not answer
+                wait_max_s = _POLL_INTERVAL_S  # the store is being listed, or does not answer
             except DrayError as error:
                 self._log.warning("the new key of the secrets is not in use", error=str(error))
-                await clock.sleep(_AGAIN_S)
-            await mirror.rest(seen, clock, _EVERY_S, most_s)
+                await clock.sleep(_RETRY_INTERVAL_S)
+            await mirror.rest(seen, clock, _POLL_INTERVAL_S, wait_max_s)
 
-    def _take(self, record: SealingRecord) -> None:
+    def _load_keys(self, record: SealingRecord) -> None:
         keys = keys_of(record, self._sealer.keys)
         if keys != self._sealer.keys:
             self._sealer.take(keys)
 
-    async def _follow(self, record: SealingRecord, revision: StoreRevision) -> None:
-        """Take over the keys, write them, and say so."""
-        self._take(record)
+    async def _sync(self, record: SealingRecord, revision: StoreRevision) -> None:
+        """Load the keys, write them to the key file, and acknowledge that in the store."""
+        self._load_keys(record)
         keys = self._sealer.keys
         if keys != self._written:
             await asyncio.to_thread(write_file, self._path, keys)
@@ -91,7 +91,9 @@ class SecretsKeys:
             self._log.info("keys of the secrets written", path=str(self._path))
         if self._scheduler_id in record.holders:
             return
-        told = dataclasses.replace(record, holders=(*record.holders, self._scheduler_id))
-        # In a conflict another scheduler was first: the next look shows it.
+        acknowledged = dataclasses.replace(record, holders=(*record.holders, self._scheduler_id))
+        # On a conflict with another scheduler, the next poll retries.
         compare = Compare(SEALING, CompareField.MOD_REVISION, revision)
-        await self._store.commit(Txn((compare,), (Put(SEALING, encode(told)),), applies_once=True))
+        await self._store.commit(
+            Txn((compare,), (Put(SEALING, encode(acknowledged)),), applies_once=True)
+        )

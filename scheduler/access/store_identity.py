@@ -1,7 +1,7 @@
-"""Keeps a manager's files for etcd as the store says, while the authority of etcd is replaced.
+"""Updates a manager's etcd certificate files during rotation of etcd's CA.
 
-The files are those of `dray.access.lineage`. No server of etcd starts again but to forget an
-authority, and then one after the other.
+`dray.access.lineage` describes the files. An etcd server restarts only to stop trusting a retired
+CA, and servers restart one at a time.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ from dray.tls import Tls, TlsFiles
 
 __all__ = ["StoreIdentity", "stop_etcd"]
 
-_EVERY_S: Final = 1.0
-_AT_REST_S: Final = 10.0  # while nothing is being replaced
-_AGAIN_S: Final = 30.0  # after a failure to write the files
+_POLL_INTERVAL_S: Final = 1.0
+_IDLE_POLL_INTERVAL_S: Final = 10.0  # while no rotation is in progress
+_RETRY_INTERVAL_S: Final = 30.0  # after a failure to write the files
 
 
 class StoreIdentity:
-    """The files of one manager."""
+    """Keeps one manager's etcd certificate files in sync with the store."""
 
     def __init__(
         self,
@@ -58,81 +58,81 @@ class StoreIdentity:
         all_answer: Callable[[], Awaitable[bool]],
         log: Logger,
     ) -> None:
-        """Change nothing yet.
+        """Store the dependencies; `run` does the work.
 
         Args:
-            files: What the scheduler shows to etcd, and this machine's etcd to everybody.
+            files: The TLS files of this host's etcd, also the scheduler's client certificate.
             scheduler_id: This scheduler.
-            sealer: Opens the authority's key.
-            store: Where the entries of schedulers are.
-            show: Lets the scheduler's clients of etcd show other certificates from now on.
-            all_answer: Returns whether all servers of etcd do.
-            log: Gets a line when the files change, or etcd starts again.
+            sealer: Decrypts the CA's key.
+            store: Holds the scheduler records.
+            show: Switches the scheduler's etcd clients to new certificates.
+            all_answer: Returns whether all etcd servers respond.
+            log: Logs file changes and etcd restarts.
         """
         self._files = files
         self._scheduler_id = scheduler_id
         self._sealer = sealer
         self._store = store
-        self._show = show
-        self._all_answer = all_answer
+        self._set_client_tls = show
+        self._all_servers_respond = all_answer
         self._log = log
-        self._ended = 0  # the process of etcd that was told to end
+        self._terminated_pid = 0  # the etcd process that was sent SIGTERM
 
     async def run(self, mirror: Mirror, clock: Clock) -> None:
         """Follow the store until cancelled."""
         while True:
-            seen, most_s = mirror.revision, _EVERY_S
+            seen, wait_max_s = mirror.revision, _POLL_INTERVAL_S
             try:
-                if await self._follow(mirror, clock.unix_s()):
-                    most_s = _AT_REST_S
+                if await self._sync(mirror, clock.unix_s()):
+                    wait_max_s = _IDLE_POLL_INTERVAL_S
             except Unavailable:
                 pass  # the store is being listed, or does not answer
             except (DrayError, OSError) as error:
                 self._log.warning("etcd's new authority is not in use", error=str(error))
-                await clock.sleep(_AGAIN_S)
-            await mirror.rest(seen, clock, _EVERY_S, most_s)
+                await clock.sleep(_RETRY_INTERVAL_S)
+            await mirror.rest(seen, clock, _POLL_INTERVAL_S, wait_max_s)
 
-    async def _follow(self, mirror: Mirror, now_unix_s: float) -> bool:
-        """Do what is due; return whether files and etcd are as the store says."""
+    async def _sync(self, mirror: Mirror, now_unix_s: float) -> bool:
+        """Take the next rotation step; return whether the files and etcd match the store."""
         record = mirror.snapshot.authority
         if record is None or not record.store:
             return True
         wanted = store_ids(record)
-        if await asyncio.to_thread(self._trusted) != wanted:
+        if await asyncio.to_thread(self._read_trusted_ids) != wanted:
             await asyncio.to_thread(self._write, record, now_unix_s)
-            await self._show(await asyncio.to_thread(self._files.read))
+            await self._set_client_tls(await asyncio.to_thread(self._files.read))
             self._log.info("certificates of etcd written", authority=wanted[0])
         started = await asyncio.to_thread(Started.read, self._files.ca)
-        if started is None:  # by an older release: it does not take part
+        if started is None:  # an older release started etcd: it cannot take part
             return True
         signer = signer_id(await asyncio.to_thread(self._files.cert.read_bytes))
         held = Held(signer, started.trusted)
         await tell(self._store, mirror, self._scheduler_id, held.told)
         if (signer, *started.trusted) == (wanted[0], *wanted):
             return True
-        if started.pid == self._ended or not has_turn(mirror.snapshot, self._scheduler_id):
+        if started.pid == self._terminated_pid or not has_turn(mirror.snapshot, self._scheduler_id):
             return False
-        if await self._all_answer():
-            self._ended = started.pid
+        if await self._all_servers_respond():
+            self._terminated_pid = started.pid
             await asyncio.to_thread(_end_etcd, started.pid)
             self._log.info("etcd starts again without its old authority", pid=started.pid)
         return False
 
-    def _trusted(self) -> tuple[str, ...]:
+    def _read_trusted_ids(self) -> tuple[str, ...]:
         return trusted_ids(self._files.ca.read_bytes())
 
     def _write(self, record: AuthorityRecord, now_unix_s: float) -> None:
-        """Write the files; the authorities last, since they say that all is done."""
-        authorities = [opened(each, self._sealer) for each in record.store]
+        """Write the files; the CA bundle goes last, because it marks the update as complete."""
+        authorities = [opened(key, self._sealer) for key in record.store]
         lineage = Lineage.of(authorities, now_unix_s)
         old = self._files.cert.read_bytes()
-        # Servers that are still to forget an older authority trust nothing else: until then they
-        # need its endorsement.
+        # Servers that have not restarted yet trust only an older CA, so they need its
+        # cross-signature.
         if signer_id(old) != store_ids(record)[0]:
-            certificate = _signed_anew(old, lineage.authority, now_unix_s)
+            certificate = _reissue(old, lineage.authority, now_unix_s)
             known, last = lineage.endorsements, self._last_authority()
             if last is not None and authority_ids(last.pem)[0] not in store_ids(record):
-                # This manager was off while it was replaced.
+                # This manager was down during the rotation.
                 known += last.endorse(authorities[-1].key.public_key(), now_unix_s)
             chain = endorsements_of(lineage.authority, known + old)
             write_file(self._files.cert, certificate + chain)
@@ -140,7 +140,7 @@ class StoreIdentity:
         write_file(self._files.ca, lineage.pem)
 
     def _last_authority(self) -> Authority | None:
-        """Return the one that has signed here last; None: an earlier try has written half of it."""
+        """Return the CA in the local files; None if an earlier attempt left them half written."""
         try:
             pem, key = self._files.ca.read_bytes(), self._files.ca.with_suffix(".key").read_bytes()
             return Authority.from_pem(pem, key)
@@ -148,12 +148,12 @@ class StoreIdentity:
             return None
 
 
-def _signed_anew(certificate: bytes, authority: Authority, now_unix_s: float) -> bytes:
-    """Return a server's certificate, for the same key and names, from another authority."""
+def _reissue(certificate: bytes, authority: Authority, now_unix_s: float) -> bytes:
+    """Reissue a server certificate from another CA, with the same key and names."""
     parsed = x509.load_pem_x509_certificate(certificate)
     names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    addresses = [str(each) for each in names.get_values_for_type(x509.IPAddress)]
-    hosts = [each for each in names.get_values_for_type(x509.DNSName) if each != SERVER_NAME]
+    addresses = [str(ip) for ip in names.get_values_for_type(x509.IPAddress)]
+    hosts = [name for name in names.get_values_for_type(x509.DNSName) if name != SERVER_NAME]
     key = parsed.public_key()
     return authority.certify(
         key,  # type: ignore[arg-type]  # all keys of dray's are of one kind
@@ -165,13 +165,13 @@ def _signed_anew(certificate: bytes, authority: Authority, now_unix_s: float) ->
 
 
 def stop_etcd(files: TlsFiles) -> None:
-    """Stop the etcd that shows these files, if it is known to run. Blocks on the disk."""
+    """Stop the etcd that uses these files, if it is known to run. Does blocking disk I/O."""
     if (started := Started.read(files.ca)) is not None:
         _end_etcd(started.pid)
 
 
 def _end_etcd(pid: int) -> None:
-    """End this machine's etcd, which whoever runs the daemons starts again."""
+    """Send SIGTERM to the local etcd; its supervisor restarts it."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         if Path(f"/proc/{pid}/comm").read_text().strip() == "etcd":
             os.kill(pid, signal.SIGTERM)

@@ -1,1 +1,1 @@
-"""Saves the cluster once a day, on each manager whose etcd dray runs."""
+"""Backs up the cluster state daily on each manager with managed etcd."""

@@ -1,7 +1,7 @@
-"""Makes the daily backups of a manager, by the command that people type too.
+"""Makes a manager's daily backups by running `dray backup`.
 
-`dray backup` is a process of its own, at low priority: the event loop of a leader waits for nobody.
-A failure is in the log, and in this scheduler's entry in the store, where `dray status` finds it.
+The command runs as a low-priority subprocess, so that it never blocks the leader's event loop. A
+failure is logged and written to this scheduler's record, where `dray status` reads it.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ LIMIT_S: Final = 1_800.0  # for one backup: 2 GiB on a slow disk take minutes
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What the settings say.
+    """The backup settings.
 
     Attributes:
-        folder: Where the backups lie; it is made if only its last part is missing.
+        folder: The backup directory; it is created if its parent exists.
         hour: Hour of the day, in UTC.
-        keep: How many stay.
-        key: File of the keys that open them.
+        keep: How many backups to keep.
+        key: The file with the encryption keys.
     """
 
     folder: Path
@@ -48,8 +48,8 @@ class Plan:
 
 
 def command(plan: Plan) -> tuple[str, ...]:
-    """Return what makes a backup, and removes the oldest one."""
-    # Not at low priority for the disk: etcd's writes may have to wait for this one's.
+    """Return the command line that makes a backup and prunes old ones."""
+    # Only CPU priority is lowered, not I/O priority: etcd's writes may wait for this one's.
     dray = ("nice", "-n", "19", sys.executable, "-P", "-m", "dray.cli")
     return (
         *dray,
@@ -75,16 +75,16 @@ class DailyBackups:
         log: Logger,
         argv: Sequence[str] = (),
     ) -> None:
-        """Make none yet.
+        """Store the dependencies; `run` makes the backups.
 
         Args:
-            plan: What the settings say.
+            plan: The backup settings.
             scheduler_id: This scheduler.
-            store: Where its entry is.
-            mirror: Who the other schedulers are.
-            clock: The time.
-            log: Gets a line for each backup.
-            argv: What makes a backup; empty: `command`.
+            store: Holds this scheduler's record.
+            mirror: Lists the other schedulers.
+            clock: The clock.
+            log: Logs each backup.
+            argv: The backup command; empty: the result of `command`.
         """
         self._plan = plan
         self._scheduler_id = scheduler_id
@@ -103,9 +103,9 @@ class DailyBackups:
         while True:
             await clock.sleep(LOOK_EVERY_S)
             now_s = clock.monotonic_s()
-            made_unix_s, keys_unix_s = await asyncio.to_thread(_looked_up, self._plan)
+            made_unix_s, keys_unix_s = await asyncio.to_thread(_read_timestamps, self._plan)
             try:
-                look = Look(
+                state = Look(
                     clock.unix_s(),
                     now_s - began_s,
                     None if tried_at_s is None else now_s - tried_at_s,
@@ -113,17 +113,17 @@ class DailyBackups:
                     keys_unix_s,
                     position(self._scheduler_id, self._mirror.snapshot.schedulers.keys()),
                 )
-                if is_due(look, self._plan.hour):
+                if is_due(state, self._plan.hour):
                     tried_at_s = now_s
-                    await self._make()
-                await self._tell()
-            except DrayError:  # the store is away: so is etcd, and the next look finds the same
+                    await self._back_up()
+                await self._report_problem()
+            except DrayError:  # etcd is unavailable; the next poll retries
                 continue
 
-    async def _make(self) -> None:
+    async def _back_up(self) -> None:
         """Make a backup, and remember why it failed."""
         began_s = self._clock.monotonic_s()
-        self._problem = await _failure(self._plan.folder, self._argv)
+        self._problem = await _run_backup(self._plan.folder, self._argv)
         duration_ms = round((self._clock.monotonic_s() - began_s) * 1000)
         fields = {"path": str(self._plan.folder), "duration_ms": duration_ms}
         if self._problem:
@@ -131,8 +131,8 @@ class DailyBackups:
         else:
             self._log.info("cluster saved", **fields)
 
-    async def _tell(self) -> None:
-        """Put the problem into this scheduler's entry."""
+    async def _report_problem(self) -> None:
+        """Write the last backup error, or its absence, to this scheduler's record."""
         await tell(
             self._store,
             self._mirror,
@@ -141,8 +141,8 @@ class DailyBackups:
         )
 
 
-def _looked_up(plan: Plan) -> tuple[list[float], float]:
-    """Return when the backups in the folder were made, and when the file of keys was written."""
+def _read_timestamps(plan: Plan) -> tuple[list[float], float]:
+    """Return the modification times of the existing backups, and that of the key file."""
     try:
         made = [path.stat().st_mtime for path in plan.folder.glob("dray-*Z.backup")]
         return made, plan.key.stat().st_mtime
@@ -150,10 +150,10 @@ def _looked_up(plan: Plan) -> tuple[list[float], float]:
         return [], 0.0
 
 
-async def _failure(folder: Path, argv: Sequence[str]) -> str:
-    """Run a command that writes to a folder; return why it failed, or an empty text."""
+async def _run_backup(directory: Path, argv: Sequence[str]) -> str:
+    """Create the directory and run the backup command; return its error, or "" on success."""
     try:
-        await asyncio.to_thread(folder.mkdir, mode=0o700, exist_ok=True)
+        await asyncio.to_thread(directory.mkdir, mode=0o700, exist_ok=True)
     except OSError as error:
         return f"{error.filename}: {error.strerror}"
     return await failure_of(argv, LIMIT_S)

@@ -1,1 +1,1 @@
-"""The leader's part in the cluster's proxies: certificates, and what each proxy is told."""
+"""The leader's part of ingress: obtains TLS certificates and sends routes to the proxies."""

@@ -1,6 +1,6 @@
-"""Sets the DNS records that prove wildcard names, with a command of the operator's (`acme_dns`).
+"""Sets ACME DNS-01 challenge records for wildcard names by running the `acme_dns` command.
 
-It is called as lego's provider `exec` calls one (https://go-acme.github.io/lego/dns/exec):
+The calling convention is that of lego's `exec` provider (https://go-acme.github.io/lego/dns/exec):
 `COMMAND present|cleanup NAME VALUE`.
 """
 
@@ -17,20 +17,20 @@ from dray.scheduler.commands import failure_of
 
 __all__ = ["DnsRecords"]
 
-LIMIT_S: Final = 300.0  # for one call, which also waits until the record can be seen
+LIMIT_S: Final = 300.0  # per call, which includes waiting for DNS propagation
 
 
 class DnsRecords:
-    """The records of one zone or several, behind that command."""
+    """Creates and removes TXT records through the operator's command."""
 
     def __init__(self, command: str, log: Logger) -> None:
-        """Use a command, as in a shell; empty: there is none."""
+        """Split `command` as a shell would; empty: no command is configured."""
         self._argv = shlex.split(command)
         self._log = log
 
     @asynccontextmanager
     async def record(self, name: str, value: str) -> AsyncIterator[None]:
-        """Have a TXT record until the end of the block.
+        """Create a TXT record, and remove it when the block exits.
 
         Args:
             name: "_acme-challenge.shop.example.com".

@@ -1,10 +1,9 @@
-"""Orders certificates from an ACME server (RFC 8555), with the challenge HTTP-01.
+"""Orders certificates from an ACME server (RFC 8555), using the HTTP-01 challenge.
 
-The proxies answer every challenge by themselves, from the thumbprint of the account's key: nothing
-has to reach them for an order, and whoever leads next can begin it again. Wildcard names are proven
-by DNS-01 instead.
+The proxies compute every challenge response from the account key's thumbprint, so an order sends
+them nothing and a new leader can simply restart it. Wildcard names use DNS-01 instead.
 
-Each call blocks in a thread for `CALL_S` at most, so that the end of a term waits for none.
+Each call blocks a thread for at most `CALL_S`, so that none delays the end of a leader term.
 """
 
 from __future__ import annotations
@@ -36,29 +35,29 @@ from dray.scheduler.ingress.pem import Pair, certificate_request
 __all__ = ["order", "register"]
 
 CALL_S: Final = 10
-LIMIT_S: Final = 90.0  # for the checks of one order, and again for its certificate
+LIMIT_S: Final = 90.0  # for an order's validation, and again for its issuance
 POLL_S: Final = 1.0
 _T = TypeVar("_T")
-# The last three: the library expects a server to say all that the standard demands.
-_FAILURES: Final = (
+# The library raises the last three if a response lacks a field that the standard requires.
+_ACME_ERRORS: Final = (
     *(errors.Error, JoseError, requests.RequestException, OSError, ValueError),
     *(LookupError, TypeError, AttributeError),
 )
 
 
 async def register(acme: Acme, key: PrivateKey) -> str:
-    """Return the address of the account that has a key; it is made when there is none.
+    """Return the URL of the ACME account for a key, creating the account if needed.
 
     Raises:
         FailedPrecondition: The server refuses, or does not answer; the message has its words.
     """
 
     def make(client: ClientV2) -> str:
-        asked = messages.NewRegistration.from_data(
+        registration = messages.NewRegistration.from_data(
             email=acme.email or None, terms_of_service_agreed=True
         )
         try:
-            return str(client.new_account(asked).uri)
+            return str(client.new_account(registration).uri)
         except errors.ConflictError as error:
             return str(error.location)
 
@@ -84,99 +83,110 @@ async def order(
         FailedPrecondition: The server refuses, or does not answer; the message has its words.
         DeadlineExceeded: It was not done in time.
     """
-    own = new_key()
+    certificate_key = new_key()
     with _client(acme, key, account) as call:
-        placed = await call(lambda client: client.new_order(certificate_request(own, host)))
-        for each in placed.authorizations:
+        placed = await call(
+            lambda client: client.new_order(certificate_request(certificate_key, host))
+        )
+        for authorization in placed.authorizations:
             if host[0] == "*":
-                await _prove_by_record(call, each, JWKEC(key=key), clock, records)
+                await _solve_dns_challenge(call, authorization, JWKEC(key=key), clock, records)
             else:
-                await _prove(call, each, challenges.HTTP01, JWKEC(key=key), clock)
+                await _solve_challenge(
+                    call, authorization, challenges.HTTP01, JWKEC(key=key), clock
+                )
         with contextlib.suppress(_NotReady):
-            placed = await call(lambda client: _begun(client, placed))
-        ends_at_s = clock.monotonic_s() + LIMIT_S
-        while clock.monotonic_s() < ends_at_s:
-            # It looks once, after a second; the time is the machine's own, without a zone.
+            placed = await call(lambda client: _begin_finalization(client, placed))
+        deadline_s = clock.monotonic_s() + LIMIT_S
+        while clock.monotonic_s() < deadline_s:
+            # This deadline makes the library poll once, after a second. It takes naive local time.
             soon = datetime.datetime.fromtimestamp(clock.unix_s() + POLL_S / 2)
-            done = await call(partial(_finished, placed, soon))
+            done = await call(partial(_poll_finalization, placed, soon))
             if done is not None:
-                return done.fullchain_pem.encode(), key_pem(own)
-    raise _late(f"the certificate was not issued within {LIMIT_S:g} s")
+                return done.fullchain_pem.encode(), key_pem(certificate_key)
+    raise _timeout_error(f"the certificate was not issued within {LIMIT_S:g} s")
 
 
 class _NotReady(Exception):
-    """The server has not seen yet that all is proven; it is asked again."""
+    """The server does not consider the order ready yet; the caller polls again."""
 
 
 _Call = Callable[[Callable[[ClientV2], Any]], Any]
 
 
-async def _prove_by_record(
-    call: _Call, asked: Any, key: JWK, clock: Clock, records: DnsRecords
+async def _solve_dns_challenge(
+    call: _Call, authorization: Any, key: JWK, clock: Clock, records: DnsRecords
 ) -> None:
-    """Let the server check a name by a DNS record, which is there meanwhile.
+    """Complete a DNS-01 challenge, keeping the TXT record in place meanwhile.
 
     Raises:
         FailedPrecondition: It is not, or the server has no such check.
     """
-    if asked.body.status == messages.STATUS_VALID:
+    if authorization.body.status == messages.STATUS_VALID:
         return
-    chall = _offered(asked, challenges.DNS01).chall
-    name = chall.validation_domain_name(asked.body.identifier.value)
+    chall = _find_challenge(authorization, challenges.DNS01).chall
+    name = chall.validation_domain_name(authorization.body.identifier.value)
     async with records.record(name, chall.validation(key)):
-        await _prove(call, asked, challenges.DNS01, key, clock)
+        await _solve_challenge(call, authorization, challenges.DNS01, key, clock)
 
 
-def _offered(asked: Any, kind: type[challenges.Challenge]) -> Any:
+def _find_challenge(authorization: Any, kind: type[challenges.Challenge]) -> Any:
     """Return the challenge of a kind.
 
     Raises:
         FailedPrecondition: The server has no such check.
     """
-    found = [each for each in asked.body.challenges if isinstance(each.chall, kind)]
-    if not found:
+    matching = [
+        challenge
+        for challenge in authorization.body.challenges
+        if isinstance(challenge.chall, kind)
+    ]
+    if not matching:
         raise FailedPrecondition(f"the authority does not offer the challenge {kind.typ}")
-    return found[0]
+    return matching[0]
 
 
-async def _prove(
-    call: _Call, asked: Any, kind: type[challenges.Challenge], key: JWK, clock: Clock
+async def _solve_challenge(
+    call: _Call, authorization: Any, kind: type[challenges.Challenge], key: JWK, clock: Clock
 ) -> None:
-    """Let the server check a name in one way.
+    """Complete a challenge of one kind, and wait for the server to validate it.
 
     Raises:
-        FailedPrecondition: It does not find what it looks for, or has no such check.
+        FailedPrecondition: Validation failed, or the server does not offer this challenge.
     """
-    if asked.body.status == messages.STATUS_VALID:
+    if authorization.body.status == messages.STATUS_VALID:
         return
-    chosen = _offered(asked, kind)
+    chosen = _find_challenge(authorization, kind)
     if chosen.status == messages.STATUS_PENDING:
         answer = chosen.response(key)
         await call(lambda client: client.answer_challenge(chosen, answer))
-    ends_at_s = clock.monotonic_s() + LIMIT_S
-    while clock.monotonic_s() < ends_at_s:
-        asked, _ = await call(partial(_polled, asked))
-        if asked.body.status == messages.STATUS_VALID:
+    deadline_s = clock.monotonic_s() + LIMIT_S
+    while clock.monotonic_s() < deadline_s:
+        authorization, _ = await call(partial(_poll_authorization, authorization))
+        if authorization.body.status == messages.STATUS_VALID:
             return
-        if asked.body.status != messages.STATUS_PENDING:
-            why = next((each.error for each in asked.body.challenges if each.error), None)
+        if authorization.body.status != messages.STATUS_PENDING:
+            reason = next(
+                (challenge.error for challenge in authorization.body.challenges if challenge.error),
+                None,
+            )
             raise FailedPrecondition(
-                _said(why) if why else "the authority could not verify the name"
+                _describe_error(reason) if reason else "the authority could not verify the name"
             )
         await clock.sleep(POLL_S)
-    raise _late(f"the authority has not verified the name within {LIMIT_S:g} s")
+    raise _timeout_error(f"the authority has not verified the name within {LIMIT_S:g} s")
 
 
-def _late(message: str) -> DeadlineExceeded:
-    """Return an error that counts as a failed order, which authorities limit."""
+def _timeout_error(message: str) -> DeadlineExceeded:
+    """Return a timeout error that counts as a failed order, since CAs rate-limit those."""
     return DeadlineExceeded(message, retryable=False)
 
 
-def _polled(asked: Any, client: ClientV2) -> Any:
-    return client.poll(asked)
+def _poll_authorization(authorization: Any, client: ClientV2) -> Any:
+    return client.poll(authorization)
 
 
-def _begun(client: ClientV2, placed: messages.OrderResource) -> messages.OrderResource:
+def _begin_finalization(client: ClientV2, placed: messages.OrderResource) -> messages.OrderResource:
     try:
         return client.begin_finalization(placed)
     except messages.Error as error:
@@ -185,7 +195,7 @@ def _begun(client: ClientV2, placed: messages.OrderResource) -> messages.OrderRe
         raise
 
 
-def _finished(
+def _poll_finalization(
     placed: messages.OrderResource, soon: datetime.datetime, client: ClientV2
 ) -> messages.OrderResource | None:
     """Return an order with its certificate; None: it is not issued yet."""
@@ -197,7 +207,7 @@ def _finished(
 
 @contextlib.contextmanager
 def _client(acme: Acme, key: PrivateKey, account: str = "") -> Iterator[_Call]:
-    """Give what makes calls to a server in a thread, one after another."""
+    """Yield a function that runs ACME calls in a thread, one at a time."""
     network = ClientNetwork(
         JWKEC(key=key), alg=ES256, user_agent=f"dray/{__version__}", timeout=CALL_S
     )
@@ -206,7 +216,7 @@ def _client(acme: Acme, key: PrivateKey, account: str = "") -> Iterator[_Call]:
     def carry_out(question: Callable[[ClientV2], _T]) -> _T:
         if not clients:
             if acme.authority:
-                network.session.mount("https://", _Trusting(acme.authority))
+                network.session.mount("https://", _CustomCaAdapter(acme.authority))
             clients.append(ClientV2(ClientV2.get_directory(acme.url, network), network))
             if account:
                 network.account = messages.RegistrationResource(
@@ -217,8 +227,8 @@ def _client(acme: Acme, key: PrivateKey, account: str = "") -> Iterator[_Call]:
     async def call(question: Callable[[ClientV2], _T]) -> _T:
         try:
             return await asyncio.to_thread(carry_out, question)
-        except _FAILURES as error:
-            raise FailedPrecondition(f"{acme.url}: {_said(error)}") from error
+        except _ACME_ERRORS as error:
+            raise FailedPrecondition(f"{acme.url}: {_describe_error(error)}") from error
 
     try:
         yield call
@@ -226,8 +236,8 @@ def _client(acme: Acme, key: PrivateKey, account: str = "") -> Iterator[_Call]:
         network.session.close()
 
 
-class _Trusting(HTTPAdapter):
-    """Connects to servers whose certificate one more authority has signed, PEM."""
+class _CustomCaAdapter(HTTPAdapter):
+    """An HTTPS adapter that trusts a given CA certificate (PEM)."""
 
     def __init__(self, authority: str) -> None:
         self._authority = authority
@@ -239,8 +249,8 @@ class _Trusting(HTTPAdapter):
         super().init_poolmanager(*args, **options, ssl_context=context)
 
 
-def _said(error: BaseException) -> str:
-    """Return the words of a server, or why it did not answer, on one line."""
+def _describe_error(error: BaseException) -> str:
+    """Return the server's error message, or the connection error, on one line."""
     if isinstance(error, requests.RequestException):
         while error.__context__ is not None:  # the first one says what happened
             error = error.__context__

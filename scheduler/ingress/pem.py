@@ -1,4 +1,4 @@
-"""Makes and reads what certificates consist of."""
+"""Creates, parses and validates PEM certificates, keys and signing requests for ingress."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ __all__ = [
 _BEGIN: Final = b"-----BEGIN "
 _CURVES: Final = (ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
 _RSA_BITS: Final = range(2_048, 8_193)
-_CHAIN_MAX: Final = 10  # certificates: all proxies get them, with those of everybody else
-# What the library raises for what a file may hold; not all of it has a class in common.
-_UNREADABLE: Final = (
+_CHAIN_MAX: Final = 10  # certificates; the chains share one message to the proxies
+# The library's parse errors have no common base class.
+_PARSE_ERRORS: Final = (
     ValueError,
     TypeError,
     UnsupportedAlgorithm,
@@ -39,18 +39,18 @@ _UNREADABLE: Final = (
     x509.ExtensionNotFound,
     x509.UnsupportedGeneralNameType,
 )
-_LOCAL_S: Final = 90 * 86_400.0
+_LOCAL_VALIDITY_S: Final = 90 * 86_400.0
 
 Pair = tuple[bytes, bytes]
-"""A certificate with those between it and its authority, and its key: PEM."""
+"""A certificate chain and its private key, both PEM."""
 
 
 def signed_pair(authority: Authority, host: str, now_unix_s: float) -> Pair:
-    """Return a new key and the certificate of a server, signed by the cluster's own authority."""
+    """Return a server certificate signed by the local CA, and its new key."""
     key = new_key()
-    return authority.certify_host(key.public_key(), host, now_unix_s, valid_s=_LOCAL_S), key_pem(
-        key
-    )
+    return authority.certify_host(
+        key.public_key(), host, now_unix_s, valid_s=_LOCAL_VALIDITY_S
+    ), key_pem(key)
 
 
 def certificate_request(key: PrivateKey, host: str) -> bytes:
@@ -69,47 +69,49 @@ def private_key(pem: bytes) -> PrivateKey:
 
 
 def thumbprint(key: PrivateKey) -> str:
-    """Return what proves to an ACME server that a proxy answers for an account (RFC 7638)."""
+    """Return the JWK thumbprint (RFC 7638) of an account key, used in challenge responses."""
     numbers = key.public_key().public_numbers()
     size = (ec.SECP256R1.key_size + 7) // 8
     members = {
         "crv": "P-256",
         "kty": "EC",
-        "x": _text(numbers.x.to_bytes(size, "big")),
-        "y": _text(numbers.y.to_bytes(size, "big")),
+        "x": _base64url(numbers.x.to_bytes(size, "big")),
+        "y": _base64url(numbers.y.to_bytes(size, "big")),
     }
-    return _text(hashlib.sha256(json.dumps(members, separators=(",", ":")).encode()).digest())
+    return _base64url(hashlib.sha256(json.dumps(members, separators=(",", ":")).encode()).digest())
 
 
-def _text(data: bytes) -> str:
+def _base64url(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
 
 
 def own_pair(content: bytes, host: str, now_unix_s: float) -> Pair:
-    """Return the certificate and the key in a secret, which may stand there in any order.
+    """Parse and validate the certificate chain and key in a secret, in any order.
 
-    Both are written again. One that the proxies do not take would keep them from taking all others.
+    Both are re-encoded. A single certificate that the proxies reject would block all the others.
 
     Raises:
-        InvalidRequest: One is missing, they do not belong together, or they do not fit the host.
+        InvalidRequest: One is missing, they do not match each other, or they do not cover the host.
     """
-    parts = [_BEGIN + each for each in content.split(_BEGIN)[1:]]
-    chain = b"".join(each for each in parts if each.startswith(_BEGIN + b"CERTIFICATE-"))
-    keys = [each for each in parts if b"PRIVATE KEY-" in each.partition(b"\n")[0]]
+    parts = [_BEGIN + part for part in content.split(_BEGIN)[1:]]
+    chain = b"".join(part for part in parts if part.startswith(_BEGIN + b"CERTIFICATE-"))
+    keys = [part for part in parts if b"PRIVATE KEY-" in part.partition(b"\n")[0]]
     if not chain or len(keys) != 1:
         raise InvalidRequest("the secret must contain a certificate and its key, both as PEM")
     try:
-        leaf, *between = x509.load_pem_x509_certificates(chain)
+        leaf, *intermediates = x509.load_pem_x509_certificates(chain)
         key = serialization.load_pem_private_key(keys[0], None)
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         is_its_key = key.public_key() == leaf.public_key()
-    except _UNREADABLE as error:
+    except _PARSE_ERRORS as error:
         raise InvalidRequest(f"the secret cannot be read: {error}") from error
-    if not _is_usual(key) or any(each.serial_number <= 0 for each in (leaf, *between)):
+    if not _is_supported_key(key) or any(
+        certificate.serial_number <= 0 for certificate in (leaf, *intermediates)
+    ):
         raise InvalidRequest("the secret has a key or certificate of a kind that browsers refuse")
     if not is_its_key:
         raise InvalidRequest("the key in the secret does not match the certificate")
-    if len(between) >= _CHAIN_MAX:
+    if len(intermediates) >= _CHAIN_MAX:
         raise InvalidRequest(f"the secret has more than {_CHAIN_MAX} certificates")
     known = {name.lower() for name in names.get_values_for_type(x509.DNSName)}
     if host not in known and f"*.{host.partition('.')[2]}" not in known:
@@ -120,10 +122,12 @@ def own_pair(content: bytes, host: str, now_unix_s: float) -> Pair:
     written = key.private_bytes(
         pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    return b"".join(each.public_bytes(pem) for each in (leaf, *between)), written
+    return b"".join(
+        certificate.public_bytes(pem) for certificate in (leaf, *intermediates)
+    ), written
 
 
-def _is_usual(key: object) -> bool:
+def _is_supported_key(key: object) -> bool:
     """Return whether browsers and proxies take a key of this kind."""
     match key:
         case ec.EllipticCurvePrivateKey():
@@ -135,10 +139,10 @@ def _is_usual(key: object) -> bool:
 
 
 def life_of(chain: bytes) -> tuple[float, float]:
-    """Return from when and until when a certificate holds, by the wall clock.
+    """Return the start and end of a certificate's validity, as Unix times.
 
     Raises:
-        InvalidRequest: It is none.
+        InvalidRequest: The data is not a certificate.
     """
     try:
         leaf = x509.load_pem_x509_certificates(chain)[0]

@@ -1,4 +1,4 @@
-"""Asks proxies as an ACME server does, to see whether they answer for a name."""
+"""Probes the proxies with an HTTP-01 challenge, to check that they serve a host name."""
 
 from __future__ import annotations
 
@@ -10,27 +10,29 @@ from typing import Final
 __all__ = ["CHALLENGES", "silent_proxies"]
 
 CHALLENGES: Final = "/.well-known/acme-challenge/"
-_WORD: Final = "dray"  # in place of a token: proxies answer any
-_WITHIN_S: Final = 2.0
-_ANSWER_BYTES_MAX: Final = 4_096
+_PROBE_CHALLENGE: Final = "dray"  # proxies respond to any token
+_TIMEOUT_S: Final = 2.0
+_RESPONSE_BYTES_MAX: Final = 4_096
 
 
 async def silent_proxies(addresses: Sequence[str], host: str, thumbprint: str) -> list[str]:
-    """Return the addresses at which nobody answers on port 80 as he should."""
-    answers = await asyncio.gather(*(_answer(address, host) for address in addresses))
-    right = f"{_WORD}.{thumbprint}".encode()
-    said = zip(addresses, answers, strict=True)
-    return [address for address, answer in said if not answer.endswith(right)]
+    """Return the addresses that do not serve the correct challenge response on port 80."""
+    responses = await asyncio.gather(*(_fetch_challenge(address, host) for address in addresses))
+    expected = f"{_PROBE_CHALLENGE}.{thumbprint}".encode()
+    pairs = zip(addresses, responses, strict=True)
+    return [address for address, answer in pairs if not answer.endswith(expected)]
 
 
-async def _answer(address: str, host: str) -> bytes:
-    """Return what a proxy says, headers included; nothing if it does not answer in time."""
+async def _fetch_challenge(address: str, host: str) -> bytes:
+    """Return a proxy's raw response, including headers; empty on error or timeout."""
     with contextlib.suppress(OSError, TimeoutError):
-        async with asyncio.timeout(_WITHIN_S):
+        async with asyncio.timeout(_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(address, 80)
             try:
-                writer.write(f"GET {CHALLENGES}{_WORD} HTTP/1.0\r\nHost: {host}\r\n\r\n".encode())
-                return await reader.read(_ANSWER_BYTES_MAX)
+                writer.write(
+                    f"GET {CHALLENGES}{_PROBE_CHALLENGE} HTTP/1.0\r\nHost: {host}\r\n\r\n".encode()
+                )
+                return await reader.read(_RESPONSE_BYTES_MAX)
             finally:
                 writer.close()
     return b""

@@ -1,4 +1,4 @@
-"""Tells each proxy what to do, by the stream of its node."""
+"""Pushes routes and certificates to each ingress proxy over its node's stream."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from dray.scheduler.store.mirror import Mirror
 __all__ = ["proxy_nodes", "tell_proxies"]
 
 EVERY_S: Final = 0.25
-_NONE: Final = IngressConfig()
+_EMPTY_CONFIG: Final = IngressConfig()
 
 
 def proxy_nodes(tasks: TaskIndex | None) -> frozenset[NodeId]:
-    """Return the nodes that run a proxy, or are to."""
-    found = tasks.of_service(PROXY) if tasks is not None else ()
-    return frozenset(each.node_id for each in found if not each.task.stop)
+    """Return the nodes that are assigned a proxy task."""
+    proxy_tasks = tasks.of_service(PROXY) if tasks is not None else ()
+    return frozenset(placed.node_id for placed in proxy_tasks if not placed.task.stop)
 
 
 async def tell_proxies(
@@ -40,45 +40,49 @@ async def tell_proxies(
     clock: Clock,
     log: Logger,
 ) -> None:
-    """Tell proxies about routes and certificates whenever they change, until cancelled.
+    """Send routes and certificates to the proxies whenever they change, until cancelled.
 
     Args:
-        mirror: What is stored.
-        streams: The nodes'.
+        mirror: The in-memory copy of the store.
+        streams: The streams to the nodes.
         tasks: Returns the assigned tasks.
-        sealer: Opens the certificates' keys.
-        clock: Its pauses.
-        log: Gets a line when a key cannot be opened.
+        sealer: Decrypts the certificates' keys.
+        clock: Times the polls.
+        log: Logs keys that cannot be decrypted.
     """
     seen: Snapshot | None = None
-    config, said = _NONE, ""
-    looked: tuple[int, int] | None = None
-    known: TaskIndex | None = None
+    config, last_error = _EMPTY_CONFIG, ""
+    last_version: tuple[int, int] | None = None
+    last_tasks: TaskIndex | None = None
     while True:
         await sleep_in_step(clock, EVERY_S)
         try:
             snapshot, assigned = mirror.snapshot, tasks()
             if assigned is None:  # a new leader has not planned yet, and knows of no proxy
                 continue
-            now = (snapshot.revision, streams.opened_count)
-            if now == looked and assigned is known:
+            version = (snapshot.revision, streams.opened_count)
+            if version == last_version and assigned is last_tasks:
                 continue
             nodes = proxy_nodes(assigned)
             has_project = PROXY.project in snapshot.projects  # its tasks may outlive it
-            if nodes and has_project and (seen is None or not _is_same(seen, snapshot)):
-                config = _config(snapshot, sealer, log)
+            if (
+                nodes
+                and has_project
+                and (seen is None or not _has_same_ingress_inputs(seen, snapshot))
+            ):
+                config = _build_config(snapshot, sealer, log)
                 seen = snapshot
             for node_id in streams.connected():
-                streams.tell_proxy(node_id, config if node_id in nodes else _NONE)
-            looked, known = now, assigned
-        except DrayError as error:  # the store is listed again, or a key is missing
-            if str(error) != said:
-                said = str(error)
-                log.warning("cannot send changes to the proxies", error=said)
+                streams.tell_proxy(node_id, config if node_id in nodes else _EMPTY_CONFIG)
+            last_version, last_tasks = version, assigned
+        except DrayError as error:  # the mirror is resyncing, or a key is missing
+            if str(error) != last_error:
+                last_error = str(error)
+                log.warning("cannot send changes to the proxies", error=last_error)
 
 
-def _is_same(one: Snapshot, other: Snapshot) -> bool:
-    """Return whether two snapshots say the same to proxies: they share what did not change."""
+def _has_same_ingress_inputs(one: Snapshot, other: Snapshot) -> bool:
+    """Return whether the ingress inputs are unchanged; snapshots share unchanged mappings."""
     return (
         one.services is other.services
         and one.ingress_keys is other.ingress_keys
@@ -86,18 +90,18 @@ def _is_same(one: Snapshot, other: Snapshot) -> bool:
     )
 
 
-def _config(snapshot: Snapshot, sealer: Sealer, log: Logger) -> IngressConfig:
-    """Return what all proxies are to do.
+def _build_config(snapshot: Snapshot, sealer: Sealer, log: Logger) -> IngressConfig:
+    """Build the configuration that all proxies get.
 
     Raises:
         FailedPrecondition: This scheduler can open none of the keys.
     """
     names = (IngressKey.ACCOUNT, *wanted(snapshot))
-    found = (snapshot.ingress_keys.get(name) for name in names)
-    keys = _opened([key for key in found if key is not None and key.public], sealer, log)
+    stored = (snapshot.ingress_keys.get(name) for name in names)
+    keys = _decrypt_keys([key for key in stored if key is not None and key.public], sealer, log)
     account = keys.pop(IngressKey.ACCOUNT, None)
     routes, certificates = targets(snapshot), fitting(keys.values())
-    routes_lost = sum(len(each.spec.dray.ingress) for each in snapshot.services.values())
+    routes_lost = sum(len(service.spec.dray.ingress) for service in snapshot.services.values())
     routes_lost -= len(routes)
     if routes_lost or len(certificates) < len(keys):
         lost = {"routes": routes_lost, "certificates": len(keys) - len(certificates)}
@@ -111,22 +115,22 @@ def _config(snapshot: Snapshot, sealer: Sealer, log: Logger) -> IngressConfig:
     )
 
 
-def _opened(keys: list[IngressKey], sealer: Sealer, log: Logger) -> dict[str, IngressKey]:
-    """Return keys in the clear, by name, without those that are damaged.
+def _decrypt_keys(keys: list[IngressKey], sealer: Sealer, log: Logger) -> dict[str, IngressKey]:
+    """Return the decrypted keys by name, skipping damaged ones.
 
     Raises:
-        FailedPrecondition: None can be opened: this scheduler has another key of the secrets, and
-            proxies are to keep the certificates that they have.
+        FailedPrecondition: None can be decrypted. This scheduler then has the wrong secrets key,
+            and the proxies should keep their current certificates.
     """
-    found: dict[str, IngressKey] = {}
+    decrypted: dict[str, IngressKey] = {}
     damaged: list[FailedPrecondition] = []
     for key in keys:
         try:
-            found[key.name] = sealer.open_key(key)
+            decrypted[key.name] = sealer.open_key(key)
         except FailedPrecondition as error:
             damaged.append(error)
-    if damaged and not found:
+    if damaged and not decrypted:
         raise damaged[0]
-    for each in damaged:
-        log.warning("a certificate is left out", error=str(each))
-    return found
+    for failure in damaged:
+        log.warning("a certificate is left out", error=str(failure))
+    return decrypted

@@ -1,1 +1,1 @@
-"""The decisions about access, without certificates and connections."""
+"""Pure logic for authorization and key rotation, without I/O."""

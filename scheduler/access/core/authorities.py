@@ -1,6 +1,6 @@
-"""Decides which of the cluster's authorities signs, and who still needs an older one.
+"""Tracks CA rotation: which CA signs, and which nodes, users and tokens depend on an older one.
 
-A new authority signs a moment after it was made: by then every scheduler accepts its certificates.
+A new CA starts signing after a short delay, by which time every scheduler trusts it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SIGNS_AFTER_S: Final = 10.0
 
 
 def in_use(record: AuthorityRecord, now_unix_s: float) -> tuple[SigningKey, ...]:
-    """Return the authorities without those that do not sign yet: the one that signs is first."""
+    """Return the CAs past their activation delay, the signing one first."""
     for position, key in enumerate(record.cluster):
         if key.created_unix_s + SIGNS_AFTER_S <= now_unix_s:
             return record.cluster[position:]
@@ -30,22 +30,21 @@ def in_use(record: AuthorityRecord, now_unix_s: float) -> tuple[SigningKey, ...]
 
 
 def id_of(key: SigningKey) -> str:
-    """Return the id of an authority."""
+    """Return the id of a CA."""
     return authority_ids(key.certificate)[0]
 
 
 def shown(record: AuthorityRecord, now_unix_s: float) -> tuple[ClusterAuthority, ...]:
-    """Return the authorities for people, the newest first."""
+    """Return the CAs as the API reports them, newest first."""
     signing = in_use(record, now_unix_s)[0]
     return tuple(
-        ClusterAuthority(id_of(each), each.created_unix_s, each is signing)
-        for each in record.cluster
+        ClusterAuthority(id_of(key), key.created_unix_s, key is signing) for key in record.cluster
     )
 
 
 @dataclass(frozen=True, slots=True)
 class Outdated:
-    """Who needs an authority that no longer signs: nodes and users by name, tokens by id."""
+    """Dependents of a CA that no longer signs: nodes and users by name, tokens by id."""
 
     nodes: tuple[str, ...] = ()
     users: tuple[str, ...] = ()
@@ -55,18 +54,18 @@ class Outdated:
 def outdated(
     snapshot: Snapshot, observed: Mapping[NodeId, NodeObservation], now_unix_s: float
 ) -> Outdated:
-    """Return who needs an older authority.
+    """Return the nodes, users and tokens that still depend on an older CA.
 
     Args:
-        snapshot: What is stored.
-        observed: What the leader knows of nodes. Whoever has not connected to it may need one.
+        snapshot: The stored cluster state.
+        observed: The leader's view of nodes. A node that has not connected counts as dependent.
         now_unix_s: Wall clock.
     """
     record = snapshot.authority
-    if record is None or len(found := in_use(record, now_unix_s)) == 1:
+    if record is None or len(active := in_use(record, now_unix_s)) == 1:
         return Outdated()
-    signing, since_unix_s = id_of(found[0]), found[0].created_unix_s + SIGNS_AFTER_S
-    infos = {node_id: each.info for node_id, each in observed.items()}
+    signing, since_unix_s = id_of(active[0]), active[0].created_unix_s + SIGNS_AFTER_S
+    infos = {node_id: observation.info for node_id, observation in observed.items()}
     return Outdated(
         tuple(
             sorted(
@@ -85,9 +84,9 @@ def outdated(
         tuple(
             sorted(
                 token_id
-                for token_id, each in snapshot.tokens.items()
-                if each.token.created_unix_s < since_unix_s
-                and each.token.expires_unix_s > now_unix_s
+                for token_id, entry in snapshot.tokens.items()
+                if entry.token.created_unix_s < since_unix_s
+                and entry.token.expires_unix_s > now_unix_s
             )
         ),
     )

@@ -1,7 +1,7 @@
-"""Says who may make which call: one table, which a test holds complete.
+"""Role-based access control (RBAC): maps each RPC to a right, and each role to its rights.
 
-Only in clusters that issue their own certificates. Elsewhere whoever gets through to the API may do
-everything, as docs/concepts/security.md says.
+A test checks that every RPC is listed. RBAC applies only to clusters with their own CA. Elsewhere
+any caller that can reach the API has full access; see docs/concepts/security.md.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ __all__ = ["CALLS", "ROLES", "Caller", "Right", "check"]
 
 
 class Right(enum.Enum):
-    """What a call needs."""
+    """The permission that an RPC requires."""
 
     LOOK = "look"
-    """Looks at the cluster and its projects: no secrets, nothing inside containers."""
+    """Read the cluster and its projects, but neither secrets nor the inside of containers."""
     DEPLOY = "deploy"
-    """Changes a project, or reaches into its containers."""
+    """Change a project, or access its containers."""
     OPERATE = "operate"
-    """Changes nodes, or lets one in."""
+    """Change or add nodes."""
     ADMINISTER = "administer"
-    """Decides who may do what."""
+    """Manage users, CAs and encryption keys."""
     OWN = "own"
-    """Is for everybody who belongs to the cluster, machines too."""
+    """Granted to every member of the cluster, including nodes."""
     JOIN = "join"
-    """Is for those who hold a token."""
+    """Granted to holders of a join token."""
 
 
 CALLS: Final[Mapping[str, Right]] = {
@@ -120,12 +120,12 @@ CALLS: Final[Mapping[str, Right]] = {
         ),
         Right.ADMINISTER,
     ),
-    "ListUsers": Right.OWN,  # only an admin gets the others, too
+    "ListUsers": Right.OWN,  # only an admin sees other users
     "GetClusterInfo": Right.OWN,
     "RenewCertificate": Right.OWN,
     "Join": Right.JOIN,
 }
-"""What each call of `ClusterService` needs."""
+"""The right that each `ClusterService` RPC requires."""
 
 ROLES: Final[Mapping[Role, frozenset[Right]]] = {
     Role.ADMIN: frozenset(Right) - {Right.JOIN},
@@ -133,14 +133,14 @@ ROLES: Final[Mapping[Role, frozenset[Right]]] = {
     Role.DEPLOYER: frozenset({Right.LOOK, Right.DEPLOY, Right.OWN}),
     Role.VIEWER: frozenset({Right.LOOK, Right.OWN}),
 }
-"""What each role may do; a deployer only with the projects of theirs."""
+"""The rights of each role. A deployer may change only the projects assigned to them."""
 
-# The calls of a deployer that may concern no project: an image is the same for all. A pull with a
-# project uses its credentials.
-_OF_NO_PROJECT: Final = frozenset({"LoadImage", "FetchImage", "InspectImages"})
-# What a task may do that has mounted Docker's socket, beside looking. Nothing here lets anybody in
-# or gives out a certificate: its machine could keep what outlasts the task.
-_OF_TASKS: Final = frozenset(
+# RPCs that a deployer may call without a project, because images are shared. A pull that names a
+# project uses that project's credentials.
+_PROJECTLESS_RPCS: Final = frozenset({"LoadImage", "FetchImage", "InspectImages"})
+# Writes allowed to a task that has mounted Docker's socket. None issues a token or certificate,
+# which the task's node could keep after the task has gone.
+_TASK_RPCS: Final = frozenset(
     {
         "ApplyProject",
         "ApplyLargeProject",
@@ -152,19 +152,19 @@ _OF_TASKS: Final = frozenset(
         "RemoveNode",
     }
 )
-# What a machine may do with itself, by its id: `dray leave` drains and removes it.
-_OF_OWN_NODE: Final = frozenset({"GetNode", "ListTasks", "RemoveNode", "UpdateNode"})
+# RPCs that a node may call on itself, by id: `dray leave` drains and removes it.
+_OWN_NODE_RPCS: Final = frozenset({"GetNode", "ListTasks", "RemoveNode", "UpdateNode"})
 
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """Who makes a call.
+    """The authenticated caller of an RPC.
 
     Attributes:
-        identity: As the certificate says; None: this cluster issues none, and everybody may do
-            everything.
-        user: Of a person: what the cluster knows of them.
-        task: The call comes from a task that the person has applied: what its file lets it do.
+        identity: From the certificate; None: the cluster has no CA, and access is unrestricted.
+        user: The user's record, if the caller is a user.
+        task: Set if a task calls on behalf of the user who deployed it: the access that its Compose
+            file grants.
     """
 
     identity: Identity | None = None
@@ -173,7 +173,7 @@ class Caller:
 
 
 def check(caller: Caller, method: str, project: str, node: str = "") -> None:
-    """Refuse a call that its caller may not make.
+    """Raise PermissionDenied unless the caller may make this call.
 
     Args:
         caller: Who makes it.
@@ -186,7 +186,7 @@ def check(caller: Caller, method: str, project: str, node: str = "") -> None:
     """
     identity, needed = caller.identity, CALLS.get(method, Right.ADMINISTER)
     if identity is None or identity.kind is IdentityKind.SCHEDULER:
-        return  # another scheduler has checked what it passes on
+        return  # the forwarding scheduler has already authorized the call
     if identity.kind is IdentityKind.TOKEN or needed is Right.JOIN:
         if (identity.kind is IdentityKind.TOKEN) is (needed is Right.JOIN):
             return
@@ -194,7 +194,7 @@ def check(caller: Caller, method: str, project: str, node: str = "") -> None:
         text = "a token can only be used to join" if is_token else "you have joined already"
         raise PermissionDenied(text)
     if identity.kind is IdentityKind.NODE:
-        if needed is Right.OWN or (method in _OF_OWN_NODE and node == identity.name):
+        if needed is Right.OWN or (method in _OWN_NODE_RPCS and node == identity.name):
             return
         raise PermissionDenied(
             "the certificate of a machine does not give access to the API",
@@ -204,7 +204,7 @@ def check(caller: Caller, method: str, project: str, node: str = "") -> None:
     if user is None:
         raise PermissionDenied(f"the user {identity.name} was removed from the cluster")
     if caller.task is not None and needed is not Right.LOOK and method != "GetClusterInfo":
-        if method not in _OF_TASKS:
+        if method not in _TASK_RPCS:
             raise PermissionDenied("a task may not do this")
         if not user.name:
             raise PermissionDenied(
@@ -214,14 +214,16 @@ def check(caller: Caller, method: str, project: str, node: str = "") -> None:
         if caller.task.is_read_only:
             raise PermissionDenied("the task has mounted Docker's socket with `:ro`")
     if needed not in ROLES[user.role]:
-        able = ", ".join(role.name.lower() for role, rights in ROLES.items() if needed in rights)
+        allowed_roles = ", ".join(
+            role.name.lower() for role, rights in ROLES.items() if needed in rights
+        )
         raise PermissionDenied(
-            f"{user.name} is {_article(user.role)} and may not do this",
-            hint=f"it takes one of these roles: {able}",
+            f"{user.name} is {_with_article(user.role)} and may not do this",
+            hint=f"it takes one of these roles: {allowed_roles}",
         )
     if user.role is not Role.DEPLOYER or needed is not Right.DEPLOY:
         return
-    if method in _OF_NO_PROJECT and not project:
+    if method in _PROJECTLESS_RPCS and not project:
         return
     if not project or not matches(project, user.projects):
         raise PermissionDenied(
@@ -235,6 +237,6 @@ def matches(project: str, patterns: Sequence[str]) -> bool:
     return any(fnmatch.fnmatchcase(project, pattern) for pattern in patterns)
 
 
-def _article(role: Role) -> str:
+def _with_article(role: Role) -> str:
     name = role.name.lower()
     return f"{'an' if name[0] in 'aeiou' else 'a'} {name}"

@@ -1,9 +1,9 @@
-"""Decides how the key of the secrets is replaced. No step leaves anything that cannot be read.
+"""Plans rotation of the key that encrypts ("seals") secrets; data is readable after every step.
 
-1. The new key is stored, sealed with the old one: whoever has the old one opens it.
-2. Each scheduler writes both into its file, the old one first, and says so.
-3. When all that run have done so, the new one seals, and the leader seals everything again.
-4. When nothing is left, an operator has the old one forgotten, in the store and in all files.
+1. The new key is stored, encrypted with the old one.
+2. Each scheduler writes both keys to its key file, the old one first, and acknowledges that.
+3. Once all running schedulers have, the new key becomes active and the leader re-encrypts.
+4. When nothing uses the old key, an operator retires it from the store and all key files.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ __all__ = [
     "shown",
 ]
 
-_NAME = "the new key of the secrets"
+_KEY_DESCRIPTION = "the new key of the secrets"
 
 
 def first_record(sealer: Sealer) -> SealingRecord:
-    """Return the record of a cluster whose key was never replaced."""
+    """Return the record of a cluster whose key was never rotated."""
     numbers = [number_of(key) for key in parted(sealer.keys)]
     return SealingRecord(tuple(map(SealedKey, numbers)), sealer.number)
 
@@ -39,48 +39,52 @@ def first_record(sealer: Sealer) -> SealingRecord:
 def next_record(
     record: SealingRecord, sealer: Sealer, key: bytes, now_unix_s: float
 ) -> SealingRecord:
-    """Return a record with a new key, which seals nothing yet."""
+    """Return the record with a new key added, not yet active."""
     number = number_of(key)
-    content, sealed_by = sealer.seal_bytes(key, _bound_to(number))
+    content, sealed_by = sealer.seal_bytes(key, _associated_data(number))
     new = SealedKey(number, content, sealed_by, now_unix_s)
     return SealingRecord((new, *record.keys), record.sealing)
 
 
 def keys_of(record: SealingRecord, keys: bytes) -> bytes:
-    """Return the keys that a scheduler is to have, the one that seals first.
+    """Return the keys that a scheduler should hold, the active one first.
 
     Args:
-        record: What is stored.
-        keys: Those that it has.
+        record: The stored keys.
+        keys: The keys that the scheduler holds now.
 
     Raises:
-        FailedPrecondition: None of them opens the one that seals.
+        FailedPrecondition: None of them decrypts the active key.
     """
-    known = {number_of(each): each for each in parted(keys)}
-    for each in reversed(record.keys):  # each is sealed with an older one
-        if each.number not in known and each.content and each.sealed_by in known:
-            opener = Sealer(known[each.sealed_by])
-            known[each.number] = opener.open_bytes(
-                each.content, _bound_to(each.number), each.sealed_by, _NAME
+    known = {number_of(key): key for key in parted(keys)}
+    for stored in reversed(record.keys):  # each key is encrypted with an older one
+        if stored.number not in known and stored.content and stored.sealed_by in known:
+            opener = Sealer(known[stored.sealed_by])
+            known[stored.number] = opener.open_bytes(
+                stored.content, _associated_data(stored.number), stored.sealed_by, _KEY_DESCRIPTION
             )
     if record.sealing not in known:
         raise FailedPrecondition(
             "the secrets key was replaced while this scheduler was away",
             hint="copy the file that --secrets-key names from another manager",
         )
-    numbers = (record.sealing, *(each.number for each in record.keys))
-    return b"".join(known[each] for each in dict.fromkeys(numbers) if each in known)
+    numbers = (record.sealing, *(stored.number for stored in record.keys))
+    return b"".join(known[number] for number in dict.fromkeys(numbers) if number in known)
 
 
 def lacking(snapshot: Snapshot) -> tuple[str, ...]:
     """Return the addresses of the running schedulers that lack the newest key in their file."""
     holders = snapshot.sealing.holders if snapshot.sealing else ()
-    found = (record.address for each, record in snapshot.schedulers.items() if each not in holders)
-    return tuple(sorted(found)) if snapshot.sealing else ()
+    addresses = (
+        record.address
+        for scheduler_id, record in snapshot.schedulers.items()
+        if scheduler_id not in holders
+    )
+    return tuple(sorted(addresses)) if snapshot.sealing else ()
 
 
 def begun(snapshot: Snapshot) -> SealingRecord | None:
-    """Return the record in which the newest key seals; None: it does, or not all have it."""
+    """Return the record with the newest key active; None if it is, or a scheduler lacks it."""
     record = snapshot.sealing
     if record is None or record.keys[0].number == record.sealing or lacking(snapshot):
         return None
@@ -88,23 +92,23 @@ def begun(snapshot: Snapshot) -> SealingRecord | None:
 
 
 def left(snapshot: Snapshot, record: SealingRecord) -> tuple[str, ...]:
-    """Return the keys of the store whose values are sealed with an older key of the secrets."""
-    older = {each.number for each in record.keys} - {record.sealing}
-    found = [name for name, number in snapshot.sealed_by.items() if number in older]
+    """Return the store keys whose values are still encrypted with an older secrets key."""
+    older = {key.number for key in record.keys} - {record.sealing}
+    names = [name for name, number in snapshot.sealed_by.items() if number in older]
     authority = snapshot.authority
     signing = (*authority.cluster, *authority.store) if authority else ()
-    if any(each.sealed_by in older for each in signing):
-        found.append(AUTHORITY)
-    return tuple(sorted(found))
+    if any(ca.sealed_by in older for ca in signing):
+        names.append(AUTHORITY)
+    return tuple(sorted(names))
 
 
 def shown(record: SealingRecord) -> tuple[SecretsKey, ...]:
-    """Return the keys for people, the newest first."""
+    """Return the keys as the API reports them, newest first."""
     return tuple(
-        SecretsKey(each.number, each.created_unix_s, each.number == record.sealing)
-        for each in record.keys
+        SecretsKey(key.number, key.created_unix_s, key.number == record.sealing)
+        for key in record.keys
     )
 
 
-def _bound_to(number: int) -> bytes:
+def _associated_data(number: int) -> bytes:
     return f"secrets key {number}".encode()

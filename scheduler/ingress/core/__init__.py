@@ -1,1 +1,1 @@
-"""What proxies are to do, and when certificates are due. Pure."""
+"""Pure ingress logic: the proxies' routes, the certificates that they need, and renewal times."""

@@ -1,4 +1,4 @@
-"""Decides when the next certificate for a name is due."""
+"""Computes when an ingress certificate is due for renewal, with backoff after failures."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from dray.scheduler.store.core.records import IngressKey
 
 __all__ = ["due_unix_s", "pause_s"]
 
-RENEWED_AFTER: Final = 2 / 3  # of a certificate's life
-SOON_S: Final = 5.0  # after something that is only not ready yet
-# Let's Encrypt allows five failures an hour for a name: these are the 1st, 2nd … minute, and so on.
+RENEWED_AFTER: Final = 2 / 3  # of a certificate's validity
+SOON_S: Final = 5.0  # after a transient error
+# Let's Encrypt allows five failures an hour per name; retries wait 1, 4, 16, … minutes.
 FIRST_PAUSE_S: Final = 60.0
 PAUSE_GROWTH: Final = 4.0
 PAUSE_MAX_S: Final = 6 * 3_600.0
 
 
 def pause_s(failures: int) -> float:
-    """Return how long after a failure the next try is due.
+    """Return the delay before the next attempt.
 
     Args:
-        failures: In a row; 0: what failed was not the issuer's doing.
+        failures: Consecutive failures; 0: the error was not the issuer's fault.
     """
     if not failures:
         return SOON_S
@@ -30,11 +30,11 @@ def pause_s(failures: int) -> float:
 
 
 def due_unix_s(key: IngressKey | None, asked: Wanted, now_unix_s: float = math.inf) -> float:
-    """Return when a certificate is to be issued, by the wall clock; infinity: it needs no other.
+    """Return the wall-clock time at which to issue a certificate; infinity: never.
 
     Args:
-        key: What there is; None: nothing.
-        asked: What there should be.
+        key: The stored certificate, if any.
+        asked: The required certificate.
         now_unix_s: Wall clock; stored times after it come from a clock that was ahead.
     """
     if key is None or key.issuer != asked.issuer:
@@ -45,5 +45,5 @@ def due_unix_s(key: IngressKey | None, asked: Wanted, now_unix_s: float = math.i
     if key.issuer == LOCAL and key.begins_unix_s > now_unix_s:  # other issuers have their own clock
         return 0.0
     if asked.project:
-        return math.inf  # another secret has another name
+        return math.inf  # a changed secret changes the issuer string
     return key.begins_unix_s + RENEWED_AFTER * (key.ends_unix_s - key.begins_unix_s)

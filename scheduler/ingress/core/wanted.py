@@ -1,7 +1,7 @@
-"""Reads from the store which routes there are, and which certificates they need.
+"""Derives the ingress routes, and the certificates that they need, from the stored services.
 
-A certificate comes from one of three: the authority that `dray ingress enable` names (ACME), for
-names that are public; the cluster's own, for others; or a secret of the project.
+A certificate has one of three sources: the ACME CA named in `dray ingress enable`, for public
+names; the cluster's local CA, for other names; or a project secret.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ __all__ = [
 _T = TypeVar("_T")
 
 LOCAL: Final = "local"
-"""What issues certificates for names that are not public: the cluster's own authority."""
+"""The issuer for non-public names: the cluster's local CA."""
 CERTIFICATES_BYTES_MAX: Final = 2_700_000  # of one message, whose limit is 4 MiB: about 1,000
 TARGETS_BYTES_MAX: Final = 1_400_000  # of the same message: 10,000 usual routes
 TARGETS_MAX: Final = 10_000  # items of one list on the wire
@@ -48,10 +48,10 @@ class Wanted:
     """A certificate that a route needs.
 
     Attributes:
-        host: The name that it is for.
-        issuer: Who is to issue it, as `IngressKey.issuer` has it.
-        project: Whose secret has it, or is said to; empty: no secret has.
-        secret: That secret; None: it is not there, or no secret has it.
+        host: The host name.
+        issuer: The issuer, in the format of `IngressKey.issuer`.
+        project: The project whose secret should hold it; empty: it does not come from a secret.
+        secret: That secret; None: it is missing, or not used.
     """
 
     host: str
@@ -61,13 +61,13 @@ class Wanted:
 
 
 def acme_settings(snapshot: Snapshot) -> Acme | None:
-    """Return the authority for public names; None: the cluster has no proxies."""
+    """Return the ACME settings; None if ingress is not enabled."""
     record = snapshot.projects.get(PROXY.project)
     return None if record is None or record.is_removing else acme_of(record.spec)
 
 
 def acme_issuer(acme: Acme) -> str:
-    """Return what a record says of certificates from an authority."""
+    """Return the issuer string that is stored with certificates from an ACME CA."""
     return f"acme {acme.url}"
 
 
@@ -78,19 +78,19 @@ def _routes(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, IngressRoute]]:
 
 
 def targets(snapshot: Snapshot) -> tuple[IngressTarget, ...]:
-    """Return the routes of all services, and where they lead, as many as one message holds."""
-    found = [
+    """Return the routes of all services with their virtual IPs, as many as fit in one message."""
+    all_targets = [
         IngressTarget(key, snapshot.services[key].vip, route) for key, route in _routes(snapshot)
     ]
-    return _fitting(found, target_size_bytes, TARGETS_BYTES_MAX)[:TARGETS_MAX]
+    return _take_while_fits(all_targets, target_size_bytes, TARGETS_BYTES_MAX)[:TARGETS_MAX]
 
 
 def target_size_bytes(target: IngressTarget) -> int:
-    """Return what a route takes of a message, at most; all of its texts are ASCII."""
+    """Return an upper bound on a route's encoded size; all of its strings are ASCII."""
     service, route = target.service, target.route
     pairs = chain.from_iterable((*route.users, *route.headers))
     texts = (service.project, service.service, target.vip, route.path, route.certificate)
-    return 40 + sum(5 + len(each) for each in (*texts, *route.hosts, *pairs))
+    return 40 + sum(5 + len(text) for text in (*texts, *route.hosts, *pairs))
 
 
 def wanted(snapshot: Snapshot) -> dict[str, Wanted]:
@@ -98,40 +98,40 @@ def wanted(snapshot: Snapshot) -> dict[str, Wanted]:
     acme = acme_settings(snapshot)
     if acme is None:
         return {}
-    found: dict[str, Wanted] = {}
+    by_host: dict[str, Wanted] = {}
     for key, route in _routes(snapshot):
         if route.scheme is not IngressScheme.HTTPS:
             continue
         for host in route.hosts:
             if route.certificate:  # a name's own certificate counts for all of its routes
-                found[host] = _from_secret(snapshot, key.project, host, route.certificate)
-            elif host not in found:
-                found[host] = Wanted(host, acme_issuer(acme) if is_public(host) else LOCAL)
-    return found
+                by_host[host] = _from_secret(snapshot, key.project, host, route.certificate)
+            elif host not in by_host:
+                by_host[host] = Wanted(host, acme_issuer(acme) if is_public(host) else LOCAL)
+    return by_host
 
 
 def route_statuses(snapshot: Snapshot) -> tuple[RouteStatus, ...]:
-    """Return all routes with their certificates, for people."""
-    asked, keys, found = wanted(snapshot), snapshot.ingress_keys, []
+    """Return the status of all routes and their certificates, as the API reports it."""
+    required, keys, statuses = wanted(snapshot), snapshot.ingress_keys, []
     for service, route in _routes(snapshot):
-        failed = (each for each in route.hosts if each in keys and keys[each].problem)
-        host = next(failed, route.host)  # one that sends clients to the first has its own
-        needed = asked.get(host) if route.scheme is IngressScheme.HTTPS else None
+        failed = (name for name in route.hosts if name in keys and keys[name].problem)
+        host = next(failed, route.host)  # each redirecting host has its own certificate
+        needed = required.get(host) if route.scheme is IngressScheme.HTTPS else None
         key = keys.get(host) if needed else None
         if needed is None or key is None:
-            found.append(RouteStatus(service, route, needed.issuer if needed else ""))
+            statuses.append(RouteStatus(service, route, needed.issuer if needed else ""))
         else:
-            found.append(RouteStatus(service, route, key.issuer, key.ends_unix_s, key.problem))
-    return tuple(found[:TARGETS_MAX])
+            statuses.append(RouteStatus(service, route, key.issuer, key.ends_unix_s, key.problem))
+    return tuple(statuses[:TARGETS_MAX])
 
 
 def _from_secret(snapshot: Snapshot, project: str, host: str, name: str) -> Wanted:
     record = snapshot.projects.get(project)
     secret = next(
         (
-            each
-            for each in (record.contents if record else ())
-            if each.kind is ContentKind.SECRET and each.key == name
+            content
+            for content in (record.contents if record else ())
+            if content.kind is ContentKind.SECRET and content.key == name
         ),
         None,
     )
@@ -142,20 +142,22 @@ def _from_secret(snapshot: Snapshot, project: str, host: str, name: str) -> Want
 
 def fitting(keys: Iterable[IngressKey]) -> tuple[IngressCertificate, ...]:
     """Return certificates for proxies, as many as one message holds; keys in the clear."""
-    found = [IngressCertificate(key.public, key.private_key) for key in keys]
-    return _fitting(
-        found, lambda each: len(each.chain) + len(each.private_key), CERTIFICATES_BYTES_MAX
+    certificates = [IngressCertificate(key.public, key.private_key) for key in keys]
+    return _take_while_fits(
+        certificates,
+        lambda certificate: len(certificate.chain) + len(certificate.private_key),
+        CERTIFICATES_BYTES_MAX,
     )
 
 
-def _fitting(
+def _take_while_fits(
     items: Iterable[_T], size_bytes: Callable[[_T], int], bytes_max: int
 ) -> tuple[_T, ...]:
-    """Return as many items as fit, the smallest first: a large one is in nobody's way."""
-    found: list[_T] = []
+    """Return as many items as fit, smallest first, so that a large one cannot crowd out others."""
+    taken: list[_T] = []
     for item in sorted(items, key=size_bytes):
         bytes_max -= size_bytes(item)
         if bytes_max < 0:
             break
-        found.append(item)
-    return tuple(found)
+        taken.append(item)
+    return tuple(taken)
