@@ -1,8 +1,8 @@
-"""Parses the command line and calls the verb that it names; the exit status says how it went.
+"""Parses the command line, runs the verb that it names, and turns errors into exit statuses.
 
-Built on argparse, and each verb's module is imported only when it is called: start-up is what a
-user feels. A fresh process that imports the parser took, best of 21 interleaved runs on two busy
-cores: no parser 14 ms, argparse 37, click 8.5 164, typer 0.29 226, cyclopts 5.4 312. The budget of
+For a fast start it is built on argparse, and a verb's module is imported only when that verb is
+run. A fresh process that imports the parser took, best of 21 interleaved runs on two busy cores:
+no parser 14 ms, argparse 37, click 8.5 164, typer 0.29 226, cyclopts 5.4 312. The budget of
 `dray --help` is 50 ms; `benchmarks/cli_start.py` measures it.
 """
 
@@ -23,80 +23,101 @@ from typing import Any, Final, NoReturn
 from dray.cli.exit_status import ExitCode, UsageError, exit_code_of
 from dray.errors import DrayError
 
-__all__ = ["VERBS", "actions_of", "help_of", "main"]
+__all__ = ["GROUPS", "VERBS", "actions_of", "help_of", "main"]
 
-# New objects before the collector of cycles looks: what a command makes is shown, and goes.
-LOOK_AFTER: Final = 100_000
-# Flags of `docker compose` that stand before its verb, with a value each.
+# Allocations between garbage collections. Commands are short-lived, so collecting is wasted time.
+GC_THRESHOLD: Final = 100_000
+# Flags that `docker compose` accepts before its verb. Each takes a value.
 BEFORE_VERB: Final = frozenset(
     {"-f", "--file", "-p", "--project-name", "--project-directory", "--profile", "--env-file"}
 )
-# Flags of this program itself, and whether each has a value; they stay where they are.
-OWN: Final = {"--host": True, "--context": True, "--insecure": False}
+# dray's global flags, and whether each takes a value. They are not moved after the verb.
+GLOBAL_FLAGS: Final = {"--host": True, "--context": True, "--insecure": False}
 HELP_COLUMNS_MIN: Final = 30
-HELP_COLUMNS_DEFAULT: Final = 80  # of what is not a terminal
+HELP_COLUMNS_DEFAULT: Final = 80  # when the output is not a terminal
 HELP_COLUMNS_MAX: Final = 100  # longer lines are hard to read
 
-VERBS: Final[Mapping[str, str]] = {
-    "up": "start a project, or update it from its Compose file",
-    "watch": "run a project, and update it whenever its files change",
-    "down": "stop and remove a project, or some of its services",
-    "ls": "list projects",
-    "ps": "list the tasks of services, and their state",
-    "logs": "show the logs of services",
-    "exec": "run a command in a running container",
-    "cp": "copy files between a container and this machine",
-    "port": "show the published ports of a service",
-    "port-forward": "forward a port of this machine to a container",
-    "jobs": "list jobs, with their last and next runs",
-    "scale": "set the number of replicas of services",
-    "stop": "stop services without removing them",
-    "start": "start stopped services again",
-    "restart": "replace all containers of services by new ones",
-    "history": "list the kept revisions of a service",
-    "diff": "show the differences between two revisions",
-    "revert": "roll back a service, or the last up of a project",
-    "promote": "continue a canary or blue-green update now",
-    "explain": "explain why a service does not run as it should",
-    "events": "list what happened in the cluster, and why",
-    "status": "show the state of the cluster",
-    "ui": "browse and manage the whole cluster on one screen",
-    "top": "show CPU and memory use of nodes and tasks, live",
-    "images": "list the images on the nodes",
-    "volume": "list, copy, back up, restore, move or recover volumes",
-    "system": "show disk use on the nodes, and remove what is unused",
-    "node": "list and manage nodes, or run the node daemon",
-    "dns": "show what a node's DNS answers, and why",
-    "rebalance": "spread tasks evenly over nodes, or empty some nodes",
-    "failover": "show or set how long a lost node is waited for",
-    "cost": "show what projects cost, and which machines can go",
-    "config": "check a Compose file, and print it in full",
-    "schema": "print the JSON Schema of Compose files, for editors",
-    "init": "create a cluster, starting with this machine",
-    "join": "add this machine to a cluster",
-    "secure": "add certificates to a cluster that has none",
-    "backup": "save the state of the cluster to an encrypted file",
-    "restore": "restore a cluster from a backup",
-    "recover-quorum": "continue with this manager after most are lost",
-    "readdress": "tell the cluster the new address of this machine",
-    "leave": "remove this machine from its cluster",
-    "scheduler": "run a scheduler on this machine",
-    "run": "run a job now, or a command in a new container",
-    "dev": "run a whole cluster on this machine, for development",
-    "docker-api": "serve the Docker API of the whole cluster",
-    "import": "move stacks from Docker Swarm to this cluster",
-    "login": "log in to a cluster with a token",
-    "context": "list clusters, and choose the one that commands use",
-    "whoami": "show your user name, and what you may do",
-    "token": "create tokens for machines and people to join with",
-    "user": "add, change and remove users",
-    "authority": "replace the authority that signs certificates",
-    "secrets": "replace the key that encrypts the cluster's secrets",
-    "ingress": "route host names to services, with HTTPS certificates",
-    "completion": "print a completion script for a shell",
-    "version": "show versions",
+GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
+    "Project": {
+        "up": "deploy a project, or update it from its Compose file",
+        "watch": "deploy a project, and update it when its files change",
+        "down": "stop and remove a project, or some of its services",
+        "ls": "list projects",
+        "config": "validate a Compose file, and print it in full",
+        "import": "migrate stacks from Docker Swarm to this cluster",
+    },
+    "Service": {
+        "scale": "set the number of replicas of services",
+        "stop": "stop services without removing them",
+        "start": "start stopped services again",
+        "restart": "replace all containers of services with new ones",
+        "history": "list the revisions of a service",
+        "diff": "show the differences between two revisions",
+        "revert": "roll back a service, or a project's last deployment",
+        "promote": "continue a canary or blue-green update now",
+        "run": "run a job now, or a command in a new container",
+        "jobs": "list jobs, with their last and next runs",
+        "ingress": "route host names to services, with HTTPS certificates",
+    },
+    "Troubleshooting": {
+        "ps": "list the tasks of services, and their state",
+        "logs": "show the logs of services",
+        "exec": "run a command in a running container",
+        "cp": "copy files to or from a container",
+        "port": "show the published ports of a service",
+        "port-forward": "forward a local port to a container",
+        "explain": "explain why a service is not running as specified",
+        "events": "list what happened in the cluster, and why",
+        "dns": "show how a node resolves a name, and why",
+        "top": "show live CPU and memory usage of nodes and tasks",
+        "ui": "browse and manage the cluster in a terminal UI",
+    },
+    "Storage": {
+        "volume": "list, copy, back up, restore, move or recover volumes",
+        "images": "list the images on the nodes",
+        "system": "show disk usage on the nodes, and prune unused data",
+    },
+    "Cluster": {
+        "status": "show the state of the cluster",
+        "node": "list and manage nodes, or run the node daemon",
+        "rebalance": "spread tasks evenly over nodes, or empty some nodes",
+        "failover": "show or set the failover delay for lost nodes",
+        "cost": "show what projects cost, and which nodes are unneeded",
+    },
+    "Setup and recovery": {
+        "init": "create a cluster, with this host as its first node",
+        "join": "add this host to a cluster",
+        "leave": "remove this node from its cluster",
+        "dev": "run a one-node cluster for development",
+        "backup": "save the state of the cluster to an encrypted file",
+        "restore": "restore a cluster from a backup",
+        "recover-quorum": "continue with this manager after losing quorum",
+        "readdress": "update the cluster after this node's address changed",
+        "scheduler": "run a scheduler on this host",
+        "docker-api": "serve the Docker API of the whole cluster",
+    },
+    "Access": {
+        "login": "log in to a cluster with a token",
+        "context": "list clusters, and choose the one that commands use",
+        "whoami": "show your user name and role",
+        "token": "create, list and revoke join and login tokens",
+        "user": "add, change and remove users",
+        "authority": "rotate the cluster's certificate authority (CA)",
+        "secrets": "rotate the key that encrypts the cluster's secrets",
+        "secure": "add certificates to a cluster that has none",
+    },
+    "Other": {
+        "schema": "print the JSON Schema of Compose files, for editors",
+        "completion": "print a completion script for a shell",
+        "version": "show versions",
+    },
 }
-"""Every verb with its line in the help; the module of its name in `dray.cli.commands` does it."""
+"""The sections of `dray --help`: verbs with their one-line summaries."""
+
+VERBS: Final[Mapping[str, str]] = {
+    verb: summary for verbs in GROUPS.values() for verb, summary in verbs.items()
+}
+"""Every verb with its summary. The module of the same name in `dray.cli.commands` implements it."""
 
 
 def main(
@@ -110,23 +131,23 @@ def main(
     """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            # A terminal without UTF-8 is no reason to fail; a file or another program gets all.
+            # Replace what a terminal cannot encode; files and pipes always get UTF-8.
             encoding = None if stream.isatty() else "utf-8"
             stream.reconfigure(encoding=encoding, errors="replace")
     try:
         status = _run(sys.argv[1:] if arguments is None else arguments, environment)
         sys.stdout.flush()
     except DrayError as error:
-        return _end(str(error), exit_code_of(error))
+        return _report_error(str(error), exit_code_of(error))
     except KeyboardInterrupt:
-        return _end("interrupted", ExitCode.INTERRUPTED)
+        return _report_error("interrupted", ExitCode.INTERRUPTED)
     except BrokenPipeError:
         return _discard_output(ExitCode.OUTPUT_CLOSED)
     except OSError as error:
         place = f"{error.filename}: " if error.filename else ""
         if error.errno == errno.ENOSPC and not place:
             place = "cannot write the output: "
-        return _discard_output(_end(f"{place}{error.strerror}", ExitCode.REFUSED))
+        return _discard_output(_report_error(f"{place}{error.strerror}", ExitCode.REFUSED))
     return status
 
 
@@ -144,38 +165,38 @@ def _run(arguments: Sequence[str], environment: Mapping[str, str] | None) -> int
     from dray.cli.context import Context
     from dray.cli.settings import CliSettings
 
-    if not hasattr(given, "settings"):  # a daemon knows best itself
-        gc.set_threshold(LOOK_AFTER)
+    if not hasattr(given, "settings"):  # daemons keep their own GC settings
+        gc.set_threshold(GC_THRESHOLD)
     settings = CliSettings.load(vars(given), environment)
     status: int = module.run(given, Context(settings, sys.stdout, sys.stderr))
     return status
 
 
 def _meant(arguments: Sequence[str]) -> list[str]:
-    """Return the arguments with what other programs take at the beginning: help and --version."""
+    """Rewrite the conventional spellings `help`, `--version` and `-v` into dray's own."""
     match list(arguments):
         case ["help", *rest]:
             return [*rest, "--help"]
         case ["--version" | "-v", *rest]:
             return ["version", *rest]
         case same:
-            return _behind_verb(same)
+            return _move_flags_after_verb(same)
 
 
-def _behind_verb(arguments: list[str]) -> list[str]:
-    """Return the arguments with flags that `docker compose` has before its verb put behind it."""
+def _move_flags_after_verb(arguments: list[str]) -> list[str]:
+    """Move flags that `docker compose` accepts before its verb to after the verb."""
     at = 0
     own: list[str] = []
     moved: list[str] = []
     while at < len(arguments):
         name, equals, _ = arguments[at].partition("=")
-        if name not in BEFORE_VERB and name not in OWN:
+        if name not in BEFORE_VERB and name not in GLOBAL_FLAGS:
             break
-        count = 2 if OWN.get(name, True) and not equals else 1
+        count = 2 if GLOBAL_FLAGS.get(name, True) and not equals else 1
         first, *value = arguments[at : at + count]
-        if name in OWN:
+        if name in GLOBAL_FLAGS:
             own += [first, *value]
-        else:  # behind some verbs -f is another
+        else:  # after some verbs, -f means --follow
             moved += [f"--file{first[2:]}" if name == "-f" else first, *value]
         at += count
     if moved and at >= len(arguments):
@@ -185,7 +206,7 @@ def _behind_verb(arguments: list[str]) -> list[str]:
         _refuse_flags("", verb)
     if verb == ["convert"]:  # as Compose called it
         verb = ["config"]
-    if verb in (["ls"], ["version"]):  # of no project: as for Compose the flags say nothing
+    if verb in (["ls"], ["version"]):  # as in Compose, these ignore project flags
         moved = []
     return [*own, *verb, *moved, *rest]
 
@@ -196,8 +217,8 @@ def _refuse_flags(verb: str, unknown: Sequence[str]) -> NoReturn:
     raise UsageError(f"unrecognized arguments: {' '.join(unknown)}", hint=hint_for(verb, unknown))
 
 
-def _end(text: str, status: ExitCode) -> ExitCode:
-    """Say on standard error why the command ends, in one line and without a traceback."""
+def _report_error(text: str, status: ExitCode) -> ExitCode:
+    """Print why the command failed to standard error, in one line without a traceback."""
     try:
         from dray.cli.context import tell
 
@@ -208,7 +229,7 @@ def _end(text: str, status: ExitCode) -> ExitCode:
 
 
 def _discard_output(status: ExitCode) -> ExitCode:
-    """Let what is still unwritten go nowhere: the interpreter would fail on it at its end."""
+    """Discard buffered output, which the interpreter would fail to flush at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     return status
 
@@ -217,24 +238,32 @@ def _module(verb: str) -> ModuleType:
     return importlib.import_module(f"dray.cli.commands.{verb.replace('-', '_')}")
 
 
+class _Formatter(argparse.HelpFormatter):
+    """Keeps the paragraphs of a description, which argparse would join."""
+
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        fill = super()._fill_text
+        return "\n\n".join(fill(paragraph, width, indent) for paragraph in text.split("\n\n"))
+
+
 def _help(prog: str) -> argparse.HelpFormatter:
-    """Return a formatter as wide as the terminal; argparse's own way imports three archivers."""
+    """Return a formatter as wide as the terminal; argparse's default imports `shutil`."""
     try:
         columns = os.get_terminal_size(sys.stdout.fileno()).columns
     except (OSError, ValueError):
         columns = HELP_COLUMNS_DEFAULT
     columns = min(max(columns, HELP_COLUMNS_MIN), HELP_COLUMNS_MAX)
-    return argparse.HelpFormatter(prog, width=columns - 2, max_help_position=columns // 3)
+    return _Formatter(prog, width=columns - 2, max_help_position=columns // 3)
 
 
 class _Parser(argparse.ArgumentParser):
-    """A parser whose mistakes are `UsageError`s, and which never guesses abbreviations.
+    """A parser that raises `UsageError` and accepts no abbreviated flags.
 
     Attributes:
-        takes_rest: Whether all arguments are handed on as they are, as `settings`: a daemon has a
-            parser of its own.
-        actions: Where its further words are added; None: it has none.
-        words: The command line, for what is said of a command that is not there.
+        takes_rest: Whether all arguments are passed through as `settings`, for a daemon's own
+            parser.
+        actions: Its subparsers; None if it has none.
+        words: The command line, for the hint about an unknown command.
     """
 
     takes_rest = False
@@ -245,18 +274,18 @@ class _Parser(argparse.ArgumentParser):
         super().__init__(allow_abbrev=False, formatter_class=_help, **options)
 
     def add_subparsers(self, **options: Any) -> Any:
-        """Add the place of a further word, and keep which there are."""
-        self.actions = super().add_subparsers(**options)
+        """Add subparsers, and remember them in `actions`."""
+        self.actions = super().add_subparsers(prog=self.prog, **options)
         return self.actions
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        """Parse, or hand everything on."""
+        """Parse the arguments, or pass them all through."""
         if self.takes_rest:
             return argparse.Namespace(settings=list(args)), []
         return super().parse_known_args(args, namespace)
 
     def error(self, message: str) -> NoReturn:
-        """Raise what is wrong with the command line."""
+        """Raise a `UsageError` instead of exiting."""
         before, _, wrong = message.partition("argument COMMAND: invalid choice: ")
         if wrong and not before:
             self._refuse_command(
@@ -293,6 +322,13 @@ class _VerbParser(_Parser):
             module.add_arguments(self)
         return super().parse_known_args(args, namespace)
 
+    def format_help(self) -> str:
+        """Return the help of a verb or of one of its actions, followed by its examples."""
+        from dray.cli.command_line.examples import HEADING, format_examples
+
+        examples = format_examples(self.prog.removeprefix("dray "), indent="  ")
+        return f"{super().format_help()}\n{HEADING}\n{examples}"
+
 
 class _ProgramParser(_Parser):
     """The parser of `dray`. It makes parsers only for the verbs named: all of them take 20 ms."""
@@ -305,17 +341,18 @@ class _ProgramParser(_Parser):
         return super().parse_known_args(args, namespace)
 
     def format_help(self) -> str:
-        """Return the help, with a line for each verb."""
-        shown = _Parser(
+        """Return the help, with the verbs in groups."""
+        parser = _Parser(
             usage=self.format_usage().removeprefix("usage: "),
-            description="Run Compose projects on a cluster of machines.",
-            epilog="`dray COMMAND --help` shows a command's own options.",
+            description="Run Compose projects on a cluster.",
+            epilog="`dray COMMAND --help` shows a command's options and examples.",
         )
-        _add_common(shown)
-        verbs = shown.add_argument_group("commands")
-        for verb, text in VERBS.items():
-            verbs.add_argument(verb, help=text)
-        return shown.format_help()
+        _add_common(parser)
+        for title, verbs in GROUPS.items():
+            group = parser.add_argument_group(f"{title.lower()} commands")
+            for verb, summary in verbs.items():
+                group.add_argument(verb, help=summary)
+        return parser.format_help()
 
 
 def _parser() -> _Parser:
@@ -332,9 +369,13 @@ def help_of(verb: str) -> str:
 
 
 def actions_of(verb: str) -> dict[str, str]:
-    """Return the actions of a verb such as `node`, each with its help; none of most verbs."""
+    """Return the actions of a verb such as `node`, each with its help. Most verbs have none."""
     actions = _whole(verb).actions
-    return {} if actions is None else {k: each.format_help() for k, each in actions.choices.items()}
+    return (
+        {}
+        if actions is None
+        else {name: parser.format_help() for name, parser in actions.choices.items()}
+    )
 
 
 def _whole(verb: str) -> _VerbParser:
@@ -347,23 +388,23 @@ def _whole(verb: str) -> _VerbParser:
 
 
 def _add_common(parser: argparse.ArgumentParser) -> None:
-    """Add what every command takes, before the verb and after it."""
+    """Add the global flags, which are accepted before and after the verb."""
     parser.add_argument(
         "--host",
         metavar="HOST:PORT[,…]",
         default=argparse.SUPPRESS,
-        help="schedulers to talk to; any of them will do (default: $DRAY_HOST, those of the "
-        "context, or this machine's)",
+        help="schedulers to connect to; any one is enough (default: $DRAY_HOST, those of the "
+        "context, or the local one)",
     )
     parser.add_argument(
         "--context",
         metavar="NAME",
         default=argparse.SUPPRESS,
-        help="cluster to use, one of `dray context ls` (default: $DRAY_CONTEXT, or the one in use)",
+        help="cluster to use, from `dray context ls` (default: $DRAY_CONTEXT, or the current one)",
     )
     parser.add_argument(
         "--insecure",
         action="store_true",
         default=argparse.SUPPRESS,
-        help="connect to other machines without TLS; whoever listens in can take over the cluster",
+        help="connect to other hosts without TLS; an eavesdropper can take over the cluster",
     )

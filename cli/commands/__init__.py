@@ -1,1 +1,1 @@
-"""One module a verb: its arguments (`add_arguments`) and what it does (`run`)."""
+"""One module per verb, with `add_arguments` and `run`. Its docstring is the verb's help text."""

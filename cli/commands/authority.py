@@ -1,6 +1,7 @@
-"""Replace the authority that signs the certificates of machines and people, and that of etcd.
+"""Rotate the certificate authority (CA) of nodes and users, and the CA of etcd.
 
-`dray authority replace`, then, when `dray authority show` names nobody: `… replace --finish`.
+Run `dray authority replace`. When `dray authority show` lists no node or user that needs the old
+CA, run `dray authority replace --finish`.
 """
 
 from __future__ import annotations
@@ -21,29 +22,25 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     actions: Any = parser.add_subparsers(
         title="actions", metavar="ACTION", dest="action", required=True
     )
-    add_format(
-        actions.add_parser("show", help="list the authorities, and who still needs an older one")
-    )
+    add_format(actions.add_parser("show", help="list the CAs, and who still needs an old one"))
     replace = actions.add_parser(
         "replace",
-        help=(
-            "create a new authority that signs from now on; machines and people renew by themselves"
-        ),
+        help=("create a new CA; nodes and users renew their certificates automatically"),
     )
     replace.add_argument(
         "--finish",
         action="store_true",
-        help="stop trusting the older ones; refused while machines need them",
+        help="stop trusting the old CAs; refused while nodes need them",
     )
     replace.add_argument(
         "--force",
         action="store_true",
-        help="with --finish: even if machines still need them; those have to join again",
+        help="with --finish: even if nodes still need them; those must join again",
     )
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Do one action."""
+    """Run the chosen action."""
     return _ACTIONS[given.action](given, context)
 
 

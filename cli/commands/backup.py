@@ -1,6 +1,6 @@
-"""Save the whole cluster, with its keys, into one encrypted file. Run it as root on a manager.
+"""Save the cluster's state and keys to one encrypted file. Run it as root on a manager.
 
-Managers do the same by themselves once a day: /var/lib/dray/manager/backups.
+Managers also back up automatically once a day, to /var/lib/dray/manager/backups.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ __all__ = ["add_arguments", "run"]
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the verb's arguments."""
     parser.add_argument(
-        "file", metavar="FILE", help="where to save it; in a folder, the file is named by the time"
+        "file", metavar="FILE", help="the file, or a directory for a timestamped file"
     )
     parser.add_argument(
         "--keep",
         metavar="COUNT",
         type=int,
-        help="in a folder: keep only the newest N backups",
+        help="in a directory: keep only the newest COUNT backups",
     )
     secret = parser.add_mutually_exclusive_group()
     add_passphrase(secret)

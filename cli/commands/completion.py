@@ -1,4 +1,4 @@
-"""Print a script that completes commands in a shell: `source <(dray completion bash)`."""
+"""Print a script that completes commands, flags and names in bash, zsh or fish."""
 
 from __future__ import annotations
 
@@ -123,10 +123,13 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _options(text: str) -> list[str]:
-    """Return the long options that a help names."""
+    """Return the long options that appear in a help text."""
     import re
 
-    return sorted(set(re.findall(r"(?<![\w-])--[a-z][a-z-]*[a-z]", text)))
+    from dray.cli.command_line.examples import HEADING
+
+    arguments = text.partition(f"\n{HEADING}\n")[0]  # examples name other actions' options
+    return sorted(set(re.findall(r"(?<![\w-])--[a-z][a-z-]*[a-z]", arguments)))
 
 
 def _pattern(words: tuple[str, ...]) -> str:

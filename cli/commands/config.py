@@ -1,4 +1,4 @@
-"""Check a Compose file, and print it in full."""
+"""Validate a Compose file, and print it in full."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Load the project; show it, or everything that is wrong with it."""
+    """Load the project and print it, or print all of its errors."""
     from dataclasses import replace
 
     from dray.cli.compose.files import load_request
@@ -90,7 +90,7 @@ def _check(
     is_full: bool,
     says_ignored: bool,
 ) -> ExitCode:
-    """Say what is wrong with the project.
+    """Print the project's errors and unsupported keys.
 
     What dray cannot carry out does not keep a project from being shown: `--check` and `--quiet` are
     about it.
@@ -151,7 +151,7 @@ def _lines(context: Context, lines: list[str]) -> None:
 
 
 def _digests(config: Mapping[str, Any], wanted: str) -> list[str]:
-    """Return a line for each wanted service: its name and a digest of what it is."""
+    """Return a line for each wanted service: its name and a digest of its spec."""
     import hashlib
     import json
 

@@ -1,6 +1,6 @@
-"""Choose the cluster that commands talk to, among those that you have logged in to.
+"""Choose the cluster that commands connect to, among those that you have logged in to.
 
-`dray --context NAME ps` asks another one once.
+`dray --context NAME COMMAND` uses another cluster for one command.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(actions.add_parser("ls", help="list the clusters that you have logged in to"))
     use = actions.add_parser("use", help="use this cluster from now on")
     use.add_argument("name", metavar="NAME")
-    show = actions.add_parser("show", help="show the context in use, or another one")
+    show = actions.add_parser("show", help="show the current context, or another one")
     show.add_argument("name", nargs="?", metavar="NAME")
     add_format(show)
     renew = actions.add_parser(
-        "renew", help="renew your certificate now; commands do so by themselves once a day"
+        "renew", help="renew your certificate now; commands also renew it once a day"
     )
     renew.add_argument("name", nargs="?", metavar="NAME")
     remove = actions.add_parser("rm", help="remove contexts, with their keys")
@@ -37,7 +37,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Do one action."""
+    """Run the chosen action."""
     contexts = Contexts(config_folder(dict(context.settings.environment)))
     return _ACTIONS[given.action](given, context, contexts)
 
@@ -72,7 +72,7 @@ def _use(given: argparse.Namespace, context: Context, contexts: Contexts) -> Exi
 
 
 def _named(given: argparse.Namespace, context: Context, contexts: Contexts) -> Any:
-    """Return the context that is named, or the one that counts now."""
+    """Return the named context, or the current one."""
     if given.name:
         return contexts.read(given.name)
     if context.settings.problem is not None:

@@ -1,4 +1,4 @@
-"""Show what projects cost, which machines are not needed, and what that would save."""
+"""Show what projects cost, which nodes are not needed, and what removing them would save."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(_given: argparse.Namespace, context: Context) -> ExitCode:
-    """Show the costs, by the label `price` of machines."""
+    """Show the costs, from the nodes' `price` labels."""
     from dray.cli.connection import ask
     from dray.cli.settings import OutputFormat
 

@@ -1,4 +1,4 @@
-"""Copy files between a running container and this machine."""
+"""Copy files between a running container and the local file system."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Copy, and say how much."""
+    """Copy the files and print their size."""
     source, target = sides(given, "dray cp ./file web:/srv/, or dray cp web:/srv/file .")
 
     import asyncio
@@ -37,7 +37,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 def sides(
     given: argparse.Namespace, example: str
 ) -> tuple[tuple[str, str] | None, tuple[str, str] | None]:
-    """Return the name and path of the side that is not on this machine; None for the other one.
+    """Return the name and path of source and target; None for the local side.
 
     Raises:
         UsageError: Both are here, or neither; `example` says how it is done.
@@ -56,7 +56,7 @@ def sides(
 
 
 def _elsewhere(text: str) -> tuple[str, str] | None:
-    """Return the name and the path of `NAME:PATH`; None for a path of this machine."""
+    """Return the name and the path of `NAME:PATH`; None for a local path."""
     name, colon, path = text.partition(":")
     is_here = not colon or not name or name[0] in "./~" or not path.startswith("/")
     return None if is_here else (name, path)
@@ -89,7 +89,7 @@ async def copied(
     *,
     is_out: bool,
 ) -> None:
-    """Copy between this machine and `options`, and say how much."""
+    """Copy between a local path and the target in `options`, and print the size."""
     from pathlib import Path
 
     from dray.cli.archives import copy_in, copy_out

@@ -1,4 +1,4 @@
-"""Run a whole cluster on this machine: etcd, a scheduler and a node, until Ctrl-C."""
+"""Run a one-node cluster on this host until Ctrl-C: etcd, a scheduler and a node daemon."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--data",
         metavar="DIR",
-        help="folder for the cluster's data (default: ~/.local/share/dray/dev)",
+        help="directory for the cluster's data (default: ~/.local/share/dray/dev)",
     )
     parser.add_argument(
         "--docker-host",
@@ -41,7 +41,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Bring the cluster up and keep it up until a signal comes."""
+    """Run the cluster until a signal arrives."""
     import asyncio
     import platform
 

@@ -1,4 +1,4 @@
-"""Show what differs between two revisions of a service."""
+"""Show the differences between two revisions of a service."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ __all__ = ["add_arguments", "run"]
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the verb's arguments."""
-    parser.add_argument("service", metavar="[PROJECT/]SERVICE")
+    parser.add_argument("service", metavar="[PROJECT/]SERVICE", help="the service")
     parser.add_argument(
         "from_revision", nargs="?", type=revision, metavar="FROM", help="default: the one before TO"
     )

@@ -1,4 +1,4 @@
-"""Show what a node's DNS answers for a name, and why, endpoint by endpoint."""
+"""Show how a node resolves a name, and why each endpoint is included or left out."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Show the answer; the exit status says whether there is one."""
+    """Show the answer; exit with 1 unless it is NOERROR."""
     from dray.cli.connection import ask
     from dray.cli.settings import OutputFormat
     from dray.cli.views.details import DnsView

@@ -1,4 +1,4 @@
-"""Serve the Docker API of the whole cluster on a socket, for programs that know Docker Swarm."""
+"""Serve the Docker API of the whole cluster on a socket, for tools made for Docker Swarm."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--docker-host",
         default=ENGINE,
         metavar="SOCKET",
-        help=f"socket of this machine's Docker Engine (default: {ENGINE})",
+        help=f"socket of the local Docker Engine (default: {ENGINE})",
     )
     parser.add_argument(
         "--read-only", action="store_true", help="refuse every call that would change something"
@@ -108,7 +108,7 @@ async def _serve(
 async def _serve_machine(
     numbers: Sequence[int], settings: SettingsProcess, context: Context
 ) -> ExitCode:
-    """Serve all of this machine, on sockets that outlast this process, while somebody asks."""
+    """Serve the node's sockets, which outlive this process, until they are idle."""
     import asyncio
 
     from dray.cli.docker_api.engine import Engine

@@ -1,4 +1,4 @@
-"""List what happened in the cluster, and why; with -f also new events."""
+"""List what happened in the cluster, and why; with -f, follow new events."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def follow(given: argparse.Namespace, context: Context, project: str, last: int) -> ExitCode:
-    """Show what happens after an event, one line each, until Ctrl-C."""
+    """Print the events that follow a given one, a line each, until Ctrl-C."""
     from dray.cli.connection import connected
     from dray.cli.settings import OutputFormat
     from dray.cli.views.lists import EventsView
@@ -122,7 +122,7 @@ async def follow(given: argparse.Namespace, context: Context, project: str, last
 
 
 def _is_wanted(event: Event, given: argparse.Namespace, project: str) -> bool:
-    """Return whether the command line asks for an event; the cluster knows the project alone."""
+    """Return whether an event matches the filters; the cluster filters only by project."""
     from dray.model import EventLevel
 
     if given.warnings and event.level is EventLevel.INFO:

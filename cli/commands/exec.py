@@ -19,7 +19,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the verb's arguments."""
     add_project(parser)
     parser.add_argument("-u", "--user", default="", help="user that runs it")
-    parser.add_argument("-w", "--workdir", default="", metavar="DIR", help="folder to run it in")
+    parser.add_argument("-w", "--workdir", default="", metavar="DIR", help="working directory")
     parser.add_argument(
         "-e",
         "--env",
@@ -40,12 +40,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--index", type=int, default=0, metavar="N", help="the replica to use, like SERVICE.N"
     )
     parser.add_argument("--privileged", action="store_true", help="run it privileged")
-    parser.add_argument("target", metavar="[PROJECT/]SERVICE[.SLOT]")
-    parser.add_argument("command", nargs=argparse.REMAINDER, metavar="COMMAND …")
+    parser.add_argument(
+        "target", metavar="[PROJECT/]SERVICE[.SLOT]", help="the service, or one of its replicas"
+    )
+    parser.add_argument(
+        "command",
+        nargs=argparse.REMAINDER,
+        metavar="COMMAND …",
+        help="the command and its arguments",
+    )
 
 
 def run(given: argparse.Namespace, context: Context) -> int:
-    """Run it here as if it ran here; its exit status is ours."""
+    """Run the command attached to this terminal, and return its exit status."""
     import asyncio
 
     from dray.cli.exit_status import UsageError

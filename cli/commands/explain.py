@@ -1,4 +1,4 @@
-"""Explain why a service does not run as it should, and what would help."""
+"""Explain why a service is not running as specified, and how to fix it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ LOG_LINES_MAX = 100
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the verb's arguments."""
-    parser.add_argument("service", metavar="[PROJECT/]SERVICE")
+    parser.add_argument("service", metavar="[PROJECT/]SERVICE", help="the service")
     parser.add_argument(
         "--lines",
         type=int,

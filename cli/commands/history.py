@@ -1,4 +1,4 @@
-"""List the kept revisions of a service."""
+"""List the revisions of a service that the cluster has kept."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ __all__ = ["add_arguments", "run"]
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the verb's arguments."""
-    parser.add_argument("service", metavar="[PROJECT/]SERVICE")
+    parser.add_argument("service", metavar="[PROJECT/]SERVICE", help="the service")
     add_project(parser)
     add_format(parser)
 

@@ -18,7 +18,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Ask the nodes, and list what they have in common once."""
+    """Query the nodes, and list each image once."""
     from dray.cli.connection import ask
     from dray.cli.storage.asking import ask_nodes
     from dray.cli.views.storage import ImagesView

@@ -1,4 +1,4 @@
-"""Move stacks from Docker Swarm to this cluster, one after the other."""
+"""Migrate stacks from Docker Swarm to this cluster, one at a time."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=Path,
         default=Path(_FOLDER),
         metavar="DIR",
-        help=f"folder of the files; those that you have changed are kept (default: {_FOLDER})",
+        help=f"directory for the files; those that you have edited are kept (default: {_FOLDER})",
     )
     swarm.add_argument(
         "--docker-host",
@@ -82,7 +82,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _end_in_order(context: Context) -> None:
-    """Have signals cancel the command once: then the Swarm goes on with what has not moved."""
+    """Cancel the command on the first signal; the Swarm keeps the stacks not yet migrated."""
     import asyncio
     import signal
 
@@ -130,7 +130,7 @@ async def _run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _tell(context: Context, moving: AsyncIterator[MovedStep]) -> None:
-    """Say what has moved: to people at once, to programs at the end."""
+    """Report migrated stacks: at once as text, or at the end in structured formats."""
     from dray.cli.views.swarm import SwarmMovedView
 
     is_plain = context.settings.output_format not in (None, OutputFormat.TABLE)
@@ -147,7 +147,7 @@ async def _tell(context: Context, moving: AsyncIterator[MovedStep]) -> None:
 
 
 async def _nodes(context: Context, *, is_needed: bool) -> Sequence[Node]:
-    """Return the cluster's nodes; none if there need not be a cluster yet, and there is none."""
+    """Return the cluster's nodes; none if a cluster is optional and does not exist yet."""
     from dray.cli.connection import connected
     from dray.errors import DrayError
 

@@ -37,7 +37,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="only on these nodes (default: on all, also on later ones)",
     )
     enable.add_argument("--image", help="Caddy 2.6 or later (default: caddy:2)")
-    enable.add_argument("--email", default="", help="address for the certificate authority's mails")
+    enable.add_argument("--email", default="", help="contact address for the ACME account")
     enable.add_argument(
         "--acme-url",
         metavar="URL",
@@ -55,16 +55,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add_waiting(enable)
     add_format(actions.add_parser("status", help="list host names and their certificates"))
-    actions.add_parser(
-        "authority", help="print the authority certificate that signs internal names, as PEM"
-    )
+    actions.add_parser("authority", help="print the CA certificate of internal host names, as PEM")
     add_waiting(
         actions.add_parser("disable", help="stop the proxies; routes and certificates stay")
     )
 
 
 def run(given: argparse.Namespace, context: Context) -> int:
-    """Do one action."""
+    """Run the chosen action."""
     return _ACTIONS[given.action](given, context)
 
 
@@ -75,7 +73,7 @@ def _enable(given: argparse.Namespace, context: Context) -> int:
 
 
 def _acme(given: argparse.Namespace) -> Acme:
-    """Return the certificate authority that is asked for.
+    """Return the ACME settings from the command line.
 
     Raises:
         UsageError: Its address or its certificate is none.

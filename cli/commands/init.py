@@ -1,7 +1,7 @@
-"""Create a cluster: `dray init` on its first machine, and `dray join` on the others.
+"""Create a cluster: run `dray init` on its first host, and `dray join` on the others.
 
-It runs etcd, a scheduler and a node here, with certificates of the cluster's own. With `--etcd` it
-only creates the cluster in an etcd of your own, and you start schedulers and nodes yourself.
+It starts etcd, a scheduler and a node daemon here, with certificates from a new CA. With `--etcd`
+it only creates the cluster in an external etcd, and you start the daemons yourself.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--etcd",
         metavar="URL[,URL…]",
-        help="client URLs of all members of an etcd of your own; dray then starts nothing",
+        help="client URLs of all members of an external etcd; dray then starts no daemons",
     )
     add_place(parser)
     parser.add_argument(
@@ -65,8 +65,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--if-absent", action="store_true", help="succeed if the cluster exists already"
     )
-    for name in ("cert", "key", "ca"):
-        parser.add_argument(f"--etcd-{name}", metavar="PATH", help=f"{name} for etcd (PEM)")
+    for name, text in (("cert", "client certificate"), ("key", "its key"), ("ca", "etcd's CA")):
+        parser.add_argument(f"--etcd-{name}", metavar="PATH", help=f"with --etcd: {text} (PEM)")
     parser.add_argument(
         "--etcd-user",
         metavar="USER",
@@ -77,7 +77,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Make the cluster and show it."""
+    """Create the cluster and print it."""
     if given.etcd is None:
         return _run_here(given, context)
     if given.advertise or given.name:
@@ -86,7 +86,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _run_here(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Make this machine the first of a cluster, and say how others join."""
+    """Bootstrap a cluster on this host, and print how others join."""
     import asyncio
 
     from dray.cli.access.contexts import Contexts, config_folder
@@ -119,7 +119,7 @@ def _run_here(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def save_admin(contexts: Contexts, made: Made, name: str) -> None:
-    """Let whoever has made a cluster use it from here as its first user."""
+    """Save a context for the cluster's first admin on this host."""
     from dray.addresses import HostPort
     from dray.cli.access.saving import save_access
     from dray.cli.machine.setup import ADMIN
@@ -138,7 +138,7 @@ def save_admin(contexts: Contexts, made: Made, name: str) -> None:
 
 
 def _run_elsewhere(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Make a cluster in an etcd of the person's own."""
+    """Create a cluster in an external etcd."""
     from dray.cli.views.installation import ClusterMadeView
 
     settings = context.settings

@@ -1,8 +1,8 @@
-"""Add this machine to a cluster: `dray join 192.0.2.1 --token DRAY-1-…`.
+"""Add this host to a cluster as a node.
 
-An admin creates the token: `dray token`, or `dray token --manager` for a machine that also runs a
-scheduler and keeps a copy of the cluster's state. A machine that is in the cluster already gets a
-new certificate; its containers keep running.
+An admin creates the token with `dray token`, or with `dray token --manager` for a node that also
+runs a scheduler and an etcd member. A node that is already in the cluster gets a new certificate;
+its containers keep running.
 """
 
 from __future__ import annotations
@@ -47,18 +47,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def add_place(parser: argparse.ArgumentParser) -> None:
-    """Add what `dray init` and `dray join` ask about this machine."""
+    """Add the host options that `dray init` and `dray join` share."""
     parser.add_argument(
         "--advertise",
         metavar="ADDRESS",
         default="",
-        help="IP address at which the other machines reach this one (default: as before, or that "
+        help="IP address at which the other nodes reach this one (default: as before, or that "
         "of the default route)",
     )
     parser.add_argument(
         "--name",
         default="",
-        help="name of this machine in the cluster (default: as before, or its host name)",
+        help="name of this node (default: as before, or its host name)",
     )
     parser.add_argument(
         "--docker-host",
@@ -69,7 +69,7 @@ def add_place(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Join, and say what this machine is now."""
+    """Join the cluster, and print this node's role."""
     import asyncio
 
     from dray.addresses import parse_host_port
@@ -109,7 +109,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 def prepared(
     given: argparse.Namespace, context: Context, former: Former | None = None
 ) -> tuple[Setup, Place]:
-    """Return what sets this machine up, and what the person says of it.
+    """Return the host's setup, and the host options from the command line.
 
     What they do not say stays as it is, if the machine is or was in a cluster.
     """

@@ -1,4 +1,4 @@
-"""Remove this machine from its cluster, and undo what joining changed on it."""
+"""Remove this node from its cluster, and undo what joining changed on the host."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=duration_s,
         default=duration_s(WAIT_DEFAULT),
         metavar="DURATION",
-        help=f"how long tasks get to move to other machines (default: {WAIT_DEFAULT})",
+        help=f"how long to wait for tasks to move to other nodes (default: {WAIT_DEFAULT})",
     )
     parser.add_argument(
         "--volumes",
         action="store_true",
-        help="also remove the cluster's volumes on this machine; their data is lost",
+        help="also remove the cluster's volumes on this node; their data is lost",
     )
     parser.add_argument(
         "--keep-data",
@@ -44,7 +44,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Look, ask, and take the machine out."""
+    """Inspect the node, ask for confirmation, and remove it from the cluster."""
     import asyncio
     import os
     import sys
@@ -98,7 +98,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 class _Machine:
-    """This machine with everything that takes it out of its cluster."""
+    """The local node, with the steps that remove it from its cluster."""
 
     def __init__(
         self,
@@ -124,7 +124,7 @@ class _Machine:
         self._kept = kept_folder(layout) if given.keep_data else None
 
     async def look(self) -> bool:
-        """Return whether the cluster lets this machine drain itself.
+        """Return whether the cluster lets this node drain itself.
 
         Raises:
             FailedPrecondition: The machine had better stay.
@@ -138,7 +138,7 @@ class _Machine:
             return registry is not None
 
     async def leave(self) -> CleanedUp:
-        """Take the machine out."""
+        """Remove the node from the cluster."""
         from dray.cli.machine.leaving import Wishes, leave
         from dray.cli.machine.registry import access
 
@@ -169,7 +169,7 @@ class _Machine:
 
 
 def _report(context: Context, former: Any, done: CleanedUp) -> None:
-    """Say what was done, and what stays."""
+    """Print what was removed and what remains."""
     from dray.cli.views.text import counted
 
     gone = [counted(done.containers, "container")]

@@ -1,7 +1,7 @@
-"""Log in to a cluster from this machine, with a token: `dray login 192.0.2.1 --token DRAY-1-…`.
+"""Log in to a cluster with a token.
 
-An admin creates the token: `dray user add NAME`, or `dray token --user NAME` for another machine of
-yours. Your private key is created here, and never leaves this machine.
+An admin creates the token with `dray user add NAME`, or with `dray token --user NAME` for an
+existing user. Your private key is generated locally and is never sent anywhere.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ def _may(user: User | None) -> str:
 
 
 def _next(user: User | None) -> str:
-    """Return the command that somebody will want next."""
+    """Return the command to suggest after a login."""
     from dray.views import Role
 
     is_deploying = user is not None and user.role in (Role.ADMIN, Role.DEPLOYER)

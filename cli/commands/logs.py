@@ -1,4 +1,4 @@
-"""Show the logs of services, merged from all nodes in the order of time."""
+"""Show the logs of services, merged from all nodes in chronological order."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ async def _show(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _show_access(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Show requests: the last ones that are wanted, or with `--follow` those that come."""
+    """Print the access log: the last matching requests, or new ones with `--follow`."""
     from collections import deque
     from dataclasses import replace
 
@@ -127,7 +127,7 @@ async def _show_access(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _lines(query: LogQuery, context: Context) -> AsyncIterator[tuple[LogLine, ...]]:
-    """Yield lines as they come, and tell what there is to know of them."""
+    """Yield log lines as they arrive, and print the stream's notices."""
     import asyncio
 
     from dray.cli.connection import again, connected

@@ -1,4 +1,4 @@
-"""List and manage nodes, or run the node daemon on this machine."""
+"""List and manage nodes, or run the node daemon on this host."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ __all__ = ["add_arguments", "run"]
 _DAEMON: Final = {
     "run": "run the node daemon; see `dray node run --help`",
     "config": "print the daemon's effective settings",
-    "doctor": "check this machine's network and access, and say how to repair them",
+    "doctor": "check this node's network and access, and suggest fixes",
 }
 
 
@@ -30,7 +30,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     listing = actions.add_parser("ls", help="list nodes")
     add_format(listing)
-    members = actions.add_parser("members", help="show what one node knows about all others")
+    members = actions.add_parser("members", help="show one node's gossip view of the others")
     members.add_argument("node", metavar="NODE")
     add_format(members)
     for name, text in (
@@ -66,7 +66,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     orphans.add_argument("--remove", action="store_true", help="stop and remove them")
     add_format(orphans)
     actions.add_parser(
-        "rotate-key", help="replace the gossip key without interruption; see `members`"
+        "rotate-key", help="rotate the gossip key without interruption; see `members`"
     )
     for name, text in _DAEMON.items():
         # Everything after these words is the daemon's own to read.
@@ -74,7 +74,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> int:
-    """Do one action."""
+    """Run the chosen action."""
     if given.action in _DAEMON:
         from dray.cli.daemons import run_daemon
 
@@ -107,7 +107,7 @@ def _members(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _available(name: str) -> Callable[[argparse.Namespace, Context], ExitCode]:
-    """Return the action that wants something else of nodes."""
+    """Return the action that sets the availability of nodes."""
 
     def act(given: argparse.Namespace, context: Context) -> ExitCode:
         from functools import partial

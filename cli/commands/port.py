@@ -17,7 +17,7 @@ __all__ = ["add_arguments", "run"]
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the verb's arguments."""
-    parser.add_argument("service", metavar="[PROJECT/]SERVICE")
+    parser.add_argument("service", metavar="[PROJECT/]SERVICE", help="the service")
     parser.add_argument(
         "port",
         nargs="?",
@@ -29,7 +29,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Print an address a line; without a port each behind the port that it leads to."""
+    """Print one address per line; without a port argument, prefixed by its container port."""
     from dray.cli.command_line.targets import named
     from dray.cli.connection import ask
     from dray.cli.exit_status import UsageError
@@ -58,7 +58,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _address(port: PublishedPort) -> str:
-    """Return where a port listens, as Docker writes it; the node chooses what the file leaves."""
+    """Return where a port listens, as Docker writes it; the node chooses what is unspecified."""
     host = port.host_ip or "0.0.0.0"  # noqa: S104 - told, not bound
     number = f"{port.published or 'any'}{f'-{port.published_end}' if port.published_end else ''}"
     return f"{f'[{host}]' if ':' in host else host}:{number}"

@@ -1,4 +1,4 @@
-"""Forward a TCP port of this machine to a container, until Ctrl-C."""
+"""Forward a local TCP port to a container, until Ctrl-C."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ CONNECTIONS_MAX: Final = 32  # half of what a node carries, also of logs and com
 
 @dataclass(frozen=True, slots=True)
 class Ports:
-    """A port of this machine (0: any that is free), and one of the container."""
+    """A local port (0: any free one) and a container port."""
 
     here: int
     there: int
 
 
 def ports(text: str) -> Ports:
-    """Return the ports of `[HERE:]THERE`; `:THERE` means any free one here."""
+    """Parse `[LOCAL:]PORT`; `:PORT` means any free local port."""
     here, colon, there = text.rpartition(":")
     here = here or ("0" if colon else there)
     numbers = [int(part) if part.isdecimal() and len(part) < 6 else -1 for part in (here, there)]
@@ -51,20 +51,22 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--address",
         default="127.0.0.1",
         metavar="IP",
-        help="address of this machine to listen on (default: %(default)s)",
+        help="local address to listen on (default: %(default)s)",
     )
-    parser.add_argument("target", metavar="[PROJECT/]SERVICE[.SLOT]")
+    parser.add_argument(
+        "target", metavar="[PROJECT/]SERVICE[.SLOT]", help="the service, or one of its replicas"
+    )
     parser.add_argument(
         "ports",
         nargs="+",
         type=ports,
-        metavar="[HERE:]PORT",
-        help="port here (default: the same one; empty: any free one), and port of the container",
+        metavar="[LOCAL:]PORT",
+        help="local port (default: the same one; empty: any free one), and port of the container",
     )
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Listen, and carry every connection to the container."""
+    """Listen, and forward every connection to the container."""
     import asyncio
 
     from dray.cli.command_line.targets import named
@@ -99,7 +101,7 @@ async def _run(given: argparse.Namespace, context: Context, target: TaskTarget) 
 
 
 class _Connections:
-    """The connections that are carried; all end with the context."""
+    """The forwarded connections; leaving the context closes them all."""
 
     def __init__(self, client: Client, context: Context, target: TaskTarget) -> None:
         import asyncio
@@ -122,7 +124,7 @@ class _Connections:
             await asyncio.wait(self._tasks)
 
     async def listen(self, address: str, wanted: Ports) -> asyncio.Server:
-        """Take connections to a port of this machine.
+        """Accept connections on a local port.
 
         Raises:
             FailedPrecondition: Another program has it.
@@ -147,7 +149,7 @@ class _Connections:
     async def _carry(
         self, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        """Carry one connection to its end."""
+        """Forward one connection until it closes."""
         import contextlib
 
         from dray.errors import DrayError

@@ -1,4 +1,4 @@
-"""Continue a canary update to its end, or switch the traffic of a blue-green one."""
+"""Skip the remaining steps of a canary update, or switch the traffic of a blue-green update."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ __all__ = ["add_arguments", "run"]
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the verb's arguments."""
-    parser.add_argument("service", metavar="[PROJECT/]SERVICE")
+    parser.add_argument("service", metavar="[PROJECT/]SERVICE", help="the service")
     add_project(parser)
     add_waiting(parser)
     add_format(parser)

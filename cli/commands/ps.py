@@ -29,22 +29,22 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "-a",
         "--all",
         action="store_true",
-        help="include replaced tasks and containers that have ended",
+        help="include replaced tasks and exited containers",
     )
     parser.add_argument(
         "-q",
         "--quiet",
         action="store_true",
         help="print only container ids, as Docker on their node knows them (with -a: also of "
-        "ended ones); see -n",
+        "exited ones); see -n",
     )
     add_format(parser)
     parser.epilog = (
         "States: pending = not yet assigned to a node; starting; running; unhealthy = "
-        "running, but its health check fails; failed = ended, and waits for a restart "
-        "or was given up; completed = ended successfully; stopping; unknown = its node "
+        "running, but its health check fails; failed = exited with an error, and may be "
+        "restarted; completed = exited successfully; stopping; unknown = its node "
         "is not connected to the leader, or Docker does not respond there; crash-loop = its "
-        "container ended early 3 times in a row and is restarted (in JSON: is_crash_looping); "
+        "container exited early 3 times in a row and is restarted (in JSON: is_crash_looping); "
         "replaced = an earlier task of the slot, with -a."
     )
 

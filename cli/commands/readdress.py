@@ -1,7 +1,7 @@
-"""Tell the cluster the new address of this machine. Run it as root, once the machine has it.
+"""Update the cluster after this node's IP address has changed. Run it as root on the node.
 
-Containers keep running. If all managers have new addresses, run `dray readdress --alone` on
-one of them first, then `dray readdress ADDRESS`, with its new address, on every other machine.
+Containers keep running. If all managers have new addresses, first run `dray readdress --alone` on
+one of them, then `dray readdress ADDRESS`, with that manager's new address, on every other node.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "manager",
         nargs="?",
         metavar="HOST[:PORT]",
-        help="a manager at its current address (default: those that this machine knows)",
+        help="a manager at its current address (default: those that this node knows)",
     )
     parser.add_argument(
         "--advertise",
         metavar="ADDRESS",
         default="",
-        help="this machine's new IP address (default: that of the default route)",
+        help="this node's new IP address (default: that of the default route)",
     )
     parser.add_argument(
         "--alone",
@@ -44,7 +44,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Tell the cluster, and say where the machine is now."""
+    """Register the node's new address with the cluster, and print it."""
     import asyncio
     import os
 
@@ -79,7 +79,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _confirms(others: str, context: Context) -> bool:
-    """Ask whoever sits at a terminal: this machine cannot find out what the others have done."""
+    """Ask for confirmation: this node cannot know what the other managers have done."""
     import sys
 
     if not sys.stdin.isatty():
@@ -95,7 +95,7 @@ def _confirms(others: str, context: Context) -> bool:
 
 
 def _follow(done: Readdressed, context: Context) -> None:
-    """Let the contexts of whoever types this find the cluster where it is now."""
+    """Update the calling user's contexts to the cluster's new address."""
     from dataclasses import replace
 
     from dray.cli.access.contexts import Contexts, config_folder

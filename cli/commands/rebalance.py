@@ -1,4 +1,4 @@
-"""Show or make the few moves that spread tasks evenly over the nodes, or empty some nodes."""
+"""Plan or apply the moves that spread tasks evenly over the nodes, or that empty some nodes."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Do what the flags say; by default, show the moves in their order."""
+    """Plan, apply, stop or configure rebalancing; by default, print the planned moves."""
     from dray.cli.exit_status import UsageError
     from dray.views import RebalanceGoal
 

@@ -1,4 +1,4 @@
-"""Continue with this manager alone after most managers are lost. Run it as root, on one only.
+"""Continue with this manager alone after losing quorum. Run it as root, on one manager only.
 
 Containers keep running. Changes that this manager has missed are lost. If the other managers come
 back, they stop instead of forming a second cluster.

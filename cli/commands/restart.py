@@ -1,4 +1,4 @@
-"""Replace all containers of services by new ones, at the pace that their update policy sets."""
+"""Replace all containers of services in a rolling update, as `deploy.update_config` specifies."""
 
 from __future__ import annotations
 

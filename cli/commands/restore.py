@@ -1,10 +1,10 @@
-"""Restore a cluster on this machine from a file of `dray backup`. Run it as root.
+"""Restore a cluster on this host from a file made by `dray backup`. Run it as root.
 
-Stop the schedulers and etcd of all managers first; containers keep running. This machine then has
-the cluster's only etcd, and its previous data is in /var/lib/dray/manager.before-restore. The other
-managers join again.
+Stop the schedulers and etcd of all managers first; containers keep running. This host then has the
+cluster's only etcd member, and its previous data is in /var/lib/dray/manager.before-restore. Join
+the other managers again afterwards.
 
-A backup that a manager has made by itself opens there without a passphrase.
+An automatic backup needs no passphrase on the manager that made it.
 """
 
 from __future__ import annotations
@@ -24,22 +24,22 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--address",
         metavar="IP",
-        help="address at which the other machines find this one (default: as before)",
+        help="address at which the other nodes reach this one (default: as before)",
     )
     parser.add_argument(
-        "--name", help="this machine's name among the managers (default: as before, or its own)"
+        "--name", help="name of this manager (default: as before, or its host name)"
     )
     add_passphrase(parser)
     parser.add_argument(
         "--key-file",
         metavar="PATH",
-        help="file with the key of a backup without a passphrase (default: this machine's "
+        help="file with the key of a backup without a passphrase (default: this manager's "
         "own secrets key)",
     )
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Restore, and say what follows."""
+    """Restore the cluster, and print the next steps."""
     import socket
     from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Return a service to the last revision that served, or undo the last `dray up` of a project."""
+"""Roll a service back to its last working revision, or undo the last `dray up` of a project."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Revert the service or the project, and wait until it is so."""
+    """Revert the service or the project, and wait for it to converge."""
     import asyncio
 
     revert = _revert_project if given.service is None else _revert

@@ -1,6 +1,6 @@
-"""Run a job now, or a command in a new container like those of a service.
+"""Run a job now, or run a command in a new container configured like a service.
 
-Without a name: run the daemons of this machine until Ctrl-C, where systemd does not.
+Without a service name: run this node's daemons until Ctrl-C, on hosts without systemd.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--entrypoint", metavar="COMMAND", help="replace the image's entry point")
     parser.add_argument("-u", "--user", default="", help="user to run it as")
-    parser.add_argument("-w", "--workdir", default="", metavar="DIR", help="folder to run it in")
+    parser.add_argument("-w", "--workdir", default="", metavar="DIR", help="working directory")
     parser.add_argument("--name", default="", help="DNS name for the container")
     parser.add_argument(
         "--no-deps", action="store_true", help="do not wait for the services that it depends on"
@@ -58,12 +58,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         )
     parser.add_argument("-T", "--no-tty", action="store_true", help="no effect without -i or -t")
     parser.add_argument("--rm", action="store_true", help="no effect: this is the default")
-    parser.add_argument("target", nargs="?", metavar="[PROJECT/]SERVICE")
-    parser.add_argument("command", nargs=argparse.REMAINDER, metavar="COMMAND …")
+    parser.add_argument("target", nargs="?", metavar="[PROJECT/]SERVICE", help="the job or service")
+    parser.add_argument(
+        "command",
+        nargs=argparse.REMAINDER,
+        metavar="COMMAND …",
+        help="default: the command of the service",
+    )
 
 
 def run(given: argparse.Namespace, context: Context) -> int:
-    """Run it until its end, whose exit status is ours; or the daemons until a signal comes."""
+    """Run the job or command and return its exit status; without one, run the daemons."""
     import asyncio
 
     if not given.target:

@@ -1,6 +1,7 @@
-"""Replace the key that encrypts secrets in etcd.
+"""Rotate the key that encrypts secrets in etcd.
 
-`dray secrets rotate`; when `dray secrets show` says that nothing is left: `… rotate --finish`.
+Run `dray secrets rotate`. When `dray secrets show` reports that nothing needs the old key, run
+`dray secrets rotate --finish`.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Do one action."""
+    """Run the chosen action."""
     return _ACTIONS[given.action](given, context)
 
 

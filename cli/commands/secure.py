@@ -1,8 +1,8 @@
-"""Add certificates, users and encrypted secrets to a cluster that uses an etcd of your own.
+"""Add certificates, users and encrypted secrets to a cluster that uses an external etcd.
 
-Run it as root on a machine that has a scheduler and a node, once dray is upgraded everywhere.
-Containers keep running. The cluster then has the etcd of `dray init`, and this machine is its first
-manager; the old etcd is no longer used.
+Upgrade dray everywhere first, then run it as root on a host with a scheduler and a node daemon.
+Containers keep running. The cluster moves to a managed etcd with this host as its first manager;
+the external etcd is no longer used.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(_given: argparse.Namespace, context: Context) -> ExitCode:
-    """Move the cluster, and say which machines did not follow."""
+    """Migrate the cluster, and list the nodes that did not follow."""
     import asyncio
 
     from dray.cli.access.contexts import Contexts, config_folder

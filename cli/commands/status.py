@@ -53,7 +53,7 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _has_lost_quorum(reply: GetStatusResponse) -> bool:
-    """Return whether no server of etcd knows a leader."""
+    """Return whether no etcd member has a leader."""
     return bool(reply.etcd) and not any(
         server.is_healthy or server.is_leader for server in reply.etcd
     )

@@ -1,4 +1,4 @@
-"""Show the disk space that Docker uses on the nodes, and remove what is not used."""
+"""Show Docker's disk usage on the nodes, and remove unused images and build caches."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Do one action."""
+    """Run the chosen action."""
     return _usage(given, context) if given.action == "df" else _prune(given, context)
 
 
@@ -60,7 +60,7 @@ def _usage(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _prune(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Say what would go, ask, and remove exactly that."""
+    """List what would be removed, ask for confirmation, and remove exactly that."""
     import sys
 
     from dray.cli.connection import ask

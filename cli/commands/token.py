@@ -1,7 +1,7 @@
-"""Create tokens for machines and people to join with.
+"""Create, list and revoke tokens, with which hosts join and users log in.
 
-`dray token` prints one for workers, `dray token --user eve` one for a person: the token alone, so
-that it can be piped.
+`dray token` alone creates a token for workers. Only the token goes to standard output, so it can
+be piped.
 """
 
 from __future__ import annotations
@@ -27,25 +27,25 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     _add_making(actions.add_parser("create", help="create a token; the same as `dray token` alone"))
     add_format(actions.add_parser("ls", help="list the tokens that are still valid"))
     remove = actions.add_parser(
-        "rm", help="revoke tokens; machines and people that have joined are not affected"
+        "rm", help="revoke tokens; nodes and users that have used them are not affected"
     )
     remove.add_argument("tokens", nargs="+", metavar="ID", help="id, as shown by `dray token ls`")
 
 
 def _add_making(parser: argparse.ArgumentParser) -> None:
-    """Add what a token is like. No defaults: those of the inner parser would hide what is given."""
+    """Add the options of a new token, without defaults: a subparser's would override values."""
     kinds = parser.add_mutually_exclusive_group()
     kinds.add_argument(
         "--manager",
         action="store_true",
         default=argparse.SUPPRESS,
-        help="for machines that also run a scheduler and etcd (default: for workers)",
+        help="for nodes that also run a scheduler and etcd (default: for workers)",
     )
     kinds.add_argument(
         "--user",
         metavar="NAME",
         default=argparse.SUPPRESS,
-        help="for a person to log in as this user; see `dray user add`",
+        help="for logging in as this user; see `dray user add`",
     )
     parser.add_argument(
         "--ttl",
@@ -59,15 +59,12 @@ def _add_making(parser: argparse.ArgumentParser) -> None:
         type=int,
         metavar="N",
         default=argparse.SUPPRESS,
-        help=(
-            "how often it can be used (default: once for a person, any number of times for "
-            "machines)"
-        ),
+        help=("how often it can be used (default: once for a user, unlimited for nodes)"),
     )
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Do one action."""
+    """Run the chosen action."""
     return _ACTIONS[given.action or "create"](given, context)
 
 
@@ -98,7 +95,7 @@ def _create(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def show_command(made: Made, context: Context) -> None:
-    """Tell the person what to type on the other machine, and until when."""
+    """Print the command to run on the other host, and when the token expires."""
     from dray.cli.views.text import age
 
     token = made.token

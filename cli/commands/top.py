@@ -1,4 +1,4 @@
-"""Show CPU and memory use of nodes and tasks, live: unhealthy tasks first, then the busiest."""
+"""Show live CPU and memory usage of nodes and tasks: unhealthy tasks first, then the busiest."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Open the screen on its page of use; into a pipe or a file, print it once."""
+    """Open the TUI on its usage page; print it once if the output is not a terminal."""
     from dray.cli.commands.ui import INSTALL, is_installed, is_terminal, show
     from dray.cli.connection import ask
 

@@ -1,4 +1,4 @@
-"""Look at the whole cluster and change it, on one screen that arrow keys walk through."""
+"""Browse and manage the cluster in a terminal UI. Navigate with the arrow keys."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Show the screen until `q`."""
+    """Run the TUI until the user quits."""
     from dray.cli.ui.core.places import Kind
 
     if not is_installed():
@@ -59,20 +59,20 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def is_installed() -> bool:
-    """Return whether this installation has what draws the screen."""
+    """Return whether the TUI's dependencies are installed."""
     from importlib.util import find_spec
 
     return find_spec("textual") is not None
 
 
 def is_terminal() -> bool:
-    """Return whether the screen has a terminal for itself."""
+    """Return whether the command is attached to a terminal."""
     # Keys come from the first, and Textual draws on the last.
     return sys.stdin.isatty() and sys.stdout.isatty() and sys.stderr.isatty()
 
 
 async def show(context: Context, project: str, kind: Kind) -> ExitCode:
-    """Show the screen, with a page to begin with.
+    """Run the TUI, starting on a given page.
 
     Raises:
         DrayError: The cluster cannot be reached, or refuses.
@@ -120,7 +120,7 @@ async def show(context: Context, project: str, kind: Kind) -> ExitCode:
 async def _load(
     opening: Opening, known: asyncio.Event, answer: asyncio.Task[GetClusterInfoResponse]
 ) -> None:
-    """Show what the cluster tells while Textual is imported, which takes longer.
+    """Show the cluster's state while the slower import of Textual is running.
 
     Raises:
         DrayError: Nobody answers.

@@ -1,4 +1,4 @@
-"""Start a project, or bring it up to date with its Compose file, and wait until it runs."""
+"""Deploy a project, or update it from its Compose file, and wait until it runs."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         const="always",
         default="",
         metavar="always|missing",
-        help="look tags up again, and update services whose image has changed; "
+        help="resolve tags again, and update services whose image has changed; "
         "`missing` keeps pinned images whatever `pull_policy` says",
     )
     parser.add_argument(
@@ -106,7 +106,7 @@ def run(given: argparse.Namespace, context: Context) -> int:
 
 
 def _check_pull(given: argparse.Namespace) -> None:
-    """Take a word after --pull that is no policy for a service, as in `up --pull web`."""
+    """Treat a word after --pull that is not a policy as a service, as in `up --pull web`."""
     from dray.cli.exit_status import UsageError
 
     pull = getattr(given, "pull", "")
@@ -186,7 +186,7 @@ def _deploy(given: argparse.Namespace, context: Context) -> int:
 
 
 def _chosen(given: argparse.Namespace, loaded: Loaded) -> Loaded:
-    """Return what is loaded with only the services that are asked for, as many as are."""
+    """Return the project with only the requested services, at the requested scale."""
     import dataclasses
 
     from dray.cli.compose.build_command import in_order
@@ -220,12 +220,12 @@ def _with_local_files(
 
 
 def say_where(error: DrayError, loaded: Loaded) -> None:
-    """Have a refusal of the cluster begin with the place in the file, if it names a field of it."""
+    """Prefix the cluster's error with the file and line, if it names a Compose field."""
     error.message = _place(loaded, error.context.get("field", "")) + error.message
 
 
 def _place(loaded: Loaded, field: str) -> str:
-    """Return the place of a field in the file, for the beginning of a message; or nothing."""
+    """Return a field's position in the file as a message prefix; empty if unknown."""
     from dray.compose import Position
     from dray.compose.parse.tree import mark_at
 
@@ -327,7 +327,7 @@ async def _apply(
 
 
 def _registry_logins(context: Context, project: ProjectSpec) -> dict[str, bytes]:
-    """Return this machine's logins for the registries of a project; blocks."""
+    """Return the local credentials for a project's registries. Blocking."""
     from dray.cli.compose.credentials import credentials_of
     from dray.images import registry_of
 
@@ -336,7 +336,7 @@ def _registry_logins(context: Context, project: ProjectSpec) -> dict[str, bytes]
 
 
 async def _warn_of_host_names(client: Client, context: Context, loaded: Loaded) -> None:
-    """Say which host names do not lead to the cluster."""
+    """Warn about host names that do not resolve to the cluster."""
     services = loaded.project.services
     if any(each.dray.ingress for each in services):
         from dray.cli.compose.host_names import host_warnings
@@ -353,7 +353,7 @@ async def _prepare(
     built: Mapping[str, str],
     credentials: Mapping[str, bytes],
 ) -> None:
-    """Have everything where it is needed, or refuse, before anything is changed."""
+    """Run the preflight steps, which fail before anything is changed."""
     from dray.cli.compose.existing_volumes import check_old_data
     from dray.cli.compose.image_transfer import send_images
     from dray.cli.compose.prepull import fetch_first

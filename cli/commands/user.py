@@ -1,6 +1,6 @@
-"""Add, change and remove users of the cluster: people and programs.
+"""Add, change and remove users of the cluster: people, CI jobs and other programs.
 
-`dray user add eve --role deployer --project 'shop*'` prints the command with which eve logs in.
+`dray user add` prints the command with which the new user logs in.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             "--role",
             choices=_ROLES,
             required=action is add,
-            help="admin: everything; operator: manage nodes, and look at projects; deployer: "
-            "change the projects that match; viewer: only look",
+            help="admin: everything; operator: manage nodes, and view projects; deployer: "
+            "change the projects that match; viewer: read-only",
         )
         action.add_argument(
             "--project",
@@ -91,7 +91,7 @@ def _replicas(text: str) -> int:
 
 
 def _amount(text: str, parse: Callable[[str], int]) -> int:
-    """Return an amount; `_ANY` for the word that takes its bound away."""
+    """Return an amount; `_ANY` for "any", which removes the limit."""
     try:
         return _ANY if text == _NO_BOUND else parse(text)
     except InvalidRequest as error:
@@ -99,7 +99,7 @@ def _amount(text: str, parse: Callable[[str], int]) -> int:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Do one action."""
+    """Run the chosen action."""
     return _ACTIONS[given.action](given, context)
 
 
@@ -176,7 +176,7 @@ def _said(user: User) -> str:
 
 
 def _quota(given: argparse.Namespace, known: Quota | None) -> Quota | None:
-    """Return a quota with what the command line says of it; None: neither says anything."""
+    """Return a quota updated from the command line; None if neither sets a limit."""
     import dataclasses
 
     from dray.views import Quota

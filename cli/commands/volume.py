@@ -38,7 +38,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     copy.add_argument("-L", "--follow-link", action="store_true", help="follow symbolic links")
     copy.add_argument("source", metavar="SOURCE", help=f"PATH, or {_NAME}:PATH")
     copy.add_argument("target", metavar="TARGET", help=f"PATH, or {_NAME}:PATH")
-    save = actions.add_parser("backup", help="save a whole volume to a file on this machine")
+    save = actions.add_parser("backup", help="save a whole volume to a local file")
     save.add_argument("volume", metavar=_NAME)
     save.add_argument("file", metavar="FILE", help="tar archive to write; it must not exist yet")
     restore = actions.add_parser(
@@ -52,7 +52,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     move.add_argument("volume", metavar=_NAME)
     move.add_argument("target", metavar="NODE", help="node to move it to")
     recover = actions.add_parser(
-        "recover", help="give up the lost copy of a volume, or choose which copy counts"
+        "recover", help="abandon a volume's lost copy, or choose the current copy"
     )
     recover.add_argument("volume", metavar=_NAME)
     recover.add_argument(
@@ -79,7 +79,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Do one action."""
+    """Run the chosen action."""
     import asyncio
 
     if given.action == "ls":
@@ -287,7 +287,7 @@ async def _restore(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _move(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Copy it, compare both, let the cluster know, and only then remove the old one."""
+    """Copy the volume, verify it, record the move, and only then remove the old copy."""
     import dataclasses
 
     from dray.cli.connection import connected

@@ -1,4 +1,4 @@
-"""Run a project, and update it whenever its files change, as `develop.watch` says."""
+"""Deploy a project, and update it when its files change, as `develop.watch` specifies."""
 
 from __future__ import annotations
 

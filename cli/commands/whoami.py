@@ -1,4 +1,4 @@
-"""Show your user name, and what you may do."""
+"""Show your user name and role."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(_given: argparse.Namespace, context: Context) -> ExitCode:
-    """Ask the cluster; what it says now counts, not what was so at the login."""
+    """Query the cluster, since the role may have changed after the login."""
     import re
 
     from dray.access.authority import signed_by, valid_until_unix_s

@@ -17,7 +17,7 @@ _IN_PARTS: Final = {"ApplyProject": "ApplyLargeProject", "GetProject": "GetLarge
 
 def calls() -> str:
     """Return every call with its RPC and the first sentence of its docstring."""
-    return table(("call", "RPC", "does"), _lines())
+    return table(("call", "RPC", "purpose"), _lines())
 
 
 def _lines() -> Iterator[tuple[str, str, str]]:

@@ -4,21 +4,30 @@ from __future__ import annotations
 
 import argparse
 from collections import Counter
-from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
-from dray.cli.app import VERBS, _whole
+from dray.cli.app import GROUPS, VERBS, _module, _whole
+from dray.cli.command_line.examples import format_examples
 from tests.manual.markdown import table
 
-# Of every command: the page names them in its first lines.
+# Global flags: the page's introduction covers them.
 _COMMON: Final = frozenset({"-h", "--host", "--context", "--insecure"})
 _SHARED_MIN: Final = 4  # commands with the same flag and meaning: it is listed once
 
 
 def all_commands() -> str:
-    """Return a section for each command, with its arguments and flags."""
+    """Return a section for each command, in the groups of `dray --help`."""
     shared = _shared()
-    return "\n".join(_section(f"dray {verb}", text, verb, shared) for verb, text in VERBS.items())
+    parts = []
+    for title, verbs in GROUPS.items():
+        parts.append(f"## {title} commands\n")
+        parts += [_section(verb, shared) for verb in verbs]
+    return "\n".join(parts)
+
+
+def paragraphs_of(verb: str) -> list[str]:
+    """Return the paragraphs of a verb's description, each on one line."""
+    return [" ".join(text.split()) for text in (_module(verb).__doc__ or "").split("\n\n")]
 
 
 def shared_flags() -> str:
@@ -34,12 +43,23 @@ def _shared() -> list[tuple[str, str]]:
     return [line for line, count in lines.items() if _SHARED_MIN <= count == most[line[0]]]
 
 
-def _section(name: str, text: str, verb: str, shared: list[tuple[str, str]]) -> str:
+def _section(verb: str, shared: list[tuple[str, str]]) -> str:
     parser = _whole(verb)
-    parts = [f"### `{name}`\n", f"{text[:1].upper()}{text[1:]}.\n"]
-    for place in parser._actions:
-        if isinstance(place, argparse._SubParsersAction):
-            return "\n".join([*parts, table(("action", "does"), _actions(name, place))])
+    parts = [f"### `dray {verb}`\n", *(f"{text}\n" for text in paragraphs_of(verb))]
+    if parser.actions is None:
+        return "\n".join([*parts, *_details(verb, parser, shared)])
+    for action in parser.actions._choices_actions:
+        command = f"{verb} {action.dest}"
+        parts += [f"#### `dray {command}`\n", f"{action.help[:1].upper()}{action.help[1:]}.\n"]
+        parts += _details(command, parser.actions.choices[action.dest], shared)
+    return "\n".join(parts)
+
+
+def _details(
+    command: str, parser: argparse.ArgumentParser, shared: list[tuple[str, str]]
+) -> list[str]:
+    """Return the examples and arguments of a command or action."""
+    parts = [f"```sh\n{format_examples(command)}```\n"]
     lines = _lines(parser)
     if own := [line for line in lines if line not in shared]:
         parts.append(table(("argument", "meaning"), own))
@@ -48,17 +68,11 @@ def _section(name: str, text: str, verb: str, shared: list[tuple[str, str]]) -> 
         parts.append(f"{'Also' if own else 'Takes'} {names} ([shared flags](#shared-flags)).\n")
     if parser.epilog:
         parts.append(f"{parser.epilog}\n")
-    return "\n".join(parts)
+    return parts
 
 
 def _lines(parser: argparse.ArgumentParser) -> list[tuple[str, str]]:
     return [(_name(action), _text(parser, action)) for action in parser._actions if _is_own(action)]
-
-
-def _actions(name: str, place: Any) -> Iterator[tuple[str, str]]:
-    for each in place._choices_actions:
-        own = place.choices[each.dest]
-        yield f"`{name} {each.dest}{_usage(own)}`", f"{each.help}{_flags(own)}"
 
 
 def _is_own(action: argparse.Action) -> bool:
@@ -69,12 +83,6 @@ def _usage(parser: argparse.ArgumentParser) -> str:
     """Return the positional arguments of an action."""
     places = [action for action in parser._actions if not action.option_strings]
     return "".join(f" {_place(action)}" for action in places)
-
-
-def _flags(parser: argparse.ArgumentParser) -> str:
-    """Return the flags of an action as text behind its help."""
-    own = [action for action in parser._actions if action.option_strings and _is_own(action)]
-    return "".join(f"; {_name(action)}: {_text(parser, action)}" for action in own)
 
 
 def _name(action: argparse.Action) -> str:

@@ -41,7 +41,7 @@ _OF_NETWORK: Final = {"ipam_driver": "ipam.driver", "ipam_pools": "ipam.config"}
 def keys() -> str:
     """Return how each key is treated, in a table for each part of a file."""
     parts = [
-        f"### {title}\n\n{table(('key', 'here', ''), _key_lines(prefix))}"
+        f"### {title}\n\n{table(('key', 'support', 'notes'), _key_lines(prefix))}"
         for title, prefix in _SECTIONS.items()
     ]
     return "\n".join(parts)
@@ -49,7 +49,7 @@ def keys() -> str:
 
 def values() -> str:
     """Return the values that are treated in another way than their key."""
-    return table(("key", "value", "here", ""), _value_lines())
+    return table(("key", "value", "support", "notes"), _value_lines())
 
 
 def changes() -> str:

@@ -6,44 +6,45 @@ import argparse
 from collections.abc import Iterator
 from typing import Any, Final
 
-from dray.cli.app import VERBS, _whole
+from dray.cli.app import GROUPS, _whole
+from dray.cli.command_line.examples import format_examples
 from dray.cli.exit_status import ExitCode
-from tests.manual.commands import _COMMON, _lines, _name, _text, _usage
+from tests.manual.commands import _COMMON, _lines, _name, _text, _usage, paragraphs_of
 
 _HEAD: Final = r"""
 .\" Written by `python -m tests.manual --write` from the commands themselves.
 .TH DRAY 1 "" "dray" "User Commands"
 .SH NAME
-dray \- run Compose projects on a cluster of machines
+dray \- run Compose projects on a cluster
 .SH SYNOPSIS
 .B dray
 .I COMMAND
 .RI [ OPTION " ...] [" ARGUMENT " ...]"
 .SH DESCRIPTION
-dray runs Compose files as they are on 2 to 500 machines.
+dray runs Compose files as they are on 2 to 500 nodes.
 .B dray up
-in the folder of a Compose file makes the cluster run it,
+in the directory of a Compose file deploys it,
 .B dray ps
-shows how it is,
+shows its tasks,
 .B dray explain
 .I SERVICE
-says why something does not run, and
+explains why a service is not running, and
 .B dray down
 removes it.
 .PP
 .B dray
 .I COMMAND
 .B \-\-help
-prints the options of one command.
+prints the options and examples of one command.
 """.lstrip()
 _FOOT: Final = r"""
 .SH ENVIRONMENT
 .TP
 .B DRAY_HOST
-Schedulers to talk to: HOST:PORT[,...].
+Schedulers to connect to: HOST:PORT[,...].
 .TP
 .B DRAY_CONTEXT
-Cluster to talk to, one of `dray context ls`.
+Cluster to connect to, one of `dray context ls`.
 .TP
 .B COMPOSE_FILE, COMPOSE_PROJECT_NAME, COMPOSE_PROFILES
 As for `docker compose`.
@@ -55,24 +56,26 @@ No colours, whatever its value.
 .BR systemctl (1)
 """.lstrip()
 _STATUSES: Final = {
-    ExitCode.CONVERGED: "What was asked for is so.",
-    ExitCode.REFUSED: "Refused, by the request, the cluster or the environment.",
-    ExitCode.USAGE: "The command line or its settings are wrong; nothing was sent.",
-    ExitCode.ROLLED_BACK: "It was begun, failed, and the previous state is back.",
-    ExitCode.TIMED_OUT: "The time to wait is over; it goes on without the command.",
+    ExitCode.CONVERGED: "Success: the requested state was reached.",
+    ExitCode.REFUSED: "Failed or refused, because of the request, the cluster or the environment.",
+    ExitCode.USAGE: "Invalid command line or settings; nothing was sent.",
+    ExitCode.ROLLED_BACK: "The change failed and was rolled back.",
+    ExitCode.TIMED_OUT: "Timeout; the operation continues in the cluster.",
     ExitCode.INTERRUPTED: "Ctrl-C.",
-    ExitCode.OUTPUT_CLOSED: "The reader of the output went away.",
+    ExitCode.OUTPUT_CLOSED: "The output pipe was closed.",
 }
 
 
 def page() -> str:
     """Return the page."""
-    commands = "".join(map(_command, VERBS))
+    commands = "".join(
+        f".SH {title.upper()} COMMANDS\n{''.join(map(_command, verbs))}"
+        for title, verbs in GROUPS.items()
+    )
     shared = "".join(_entry(*line) for line in _common())
     statuses = "".join(_entry(str(code.value), text) for code, text in _STATUSES.items())
     return (
-        f"{_HEAD}.SH OPTIONS OF EVERY COMMAND\n{shared}.SH COMMANDS\n{commands}"
-        f".SH EXIT STATUS\n{statuses}{_FOOT}"
+        f"{_HEAD}.SH OPTIONS OF EVERY COMMAND\n{shared}{commands}.SH EXIT STATUS\n{statuses}{_FOOT}"
     )
 
 
@@ -87,9 +90,9 @@ def _command(verb: str) -> str:
     parser = _whole(verb)
     own_actions: list[Any] = parser._actions
     actions = [each for each in own_actions if isinstance(each, argparse._SubParsersAction)]
-    text, usage = VERBS[verb], " ACTION" if actions else _usage(parser)
+    usage = " ACTION" if actions else _usage(parser)
     parts = [f".SS {_bare(f'dray {verb}{usage}')}\n"]
-    parts.append(f"{_bare(text[:1].upper() + text[1:])}.\n")
+    parts.append(".PP\n".join(f"{_bare(text)}\n" for text in paragraphs_of(verb)))
     for place in actions:
         for each in place._choices_actions:
             own = place.choices[each.dest]
@@ -99,6 +102,9 @@ def _command(verb: str) -> str:
             parts.append(".RE\n")
     if not actions:
         parts += [_entry(*line) for line in _lines(parser) if line[1]]
+    # In roff, ' is a typographic quote, which a shell would not accept when pasted.
+    examples = [_bare(line).replace("'", "\\(aq") for line in format_examples(verb).splitlines()]
+    parts += [".PP\nExamples:\n.RS\n.nf\n", *(f"{line}\n" for line in examples), ".fi\n.RE\n"]
     return "".join(parts)
 
 

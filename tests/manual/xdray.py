@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 from dray.compose.changes.effects import Consequence
 from dray.compose.schema.xdray_keys import PROJECT_WORDS, SERVICE_WORDS, Kind, Word
-from dray.compose.treatment.lookup import AVAILABLE, Executor
 from tests.manual.compose import effects
 from tests.manual.markdown import table
 
@@ -22,26 +21,16 @@ def of_service() -> str:
 
 
 def _table(words: tuple[Word, ...]) -> str:
-    return table(("key", "takes", "meaning", "on a change, running tasks"), _lines("", words, None))
+    return table(("key", "value", "meaning", "on a change, running tasks"), _lines("", words))
 
 
-def _lines(
-    prefix: str, words: tuple[Word, ...], around: Executor | None
-) -> Iterator[tuple[str, ...]]:
+def _lines(prefix: str, words: tuple[Word, ...]) -> Iterator[tuple[str, ...]]:
     for word in words:
-        executor = word.executor or around
         path = f"{prefix}{word.name}"
-        is_built = executor in AVAILABLE
-        on_change = _on_change(word.name) if is_built and not prefix else ""
-        yield (
-            f"`{path}`",
-            _takes(word),
-            f"{'' if is_built else '*Refused.* '}{word.means}",
-            on_change,
-        )
-        if word.name != "anti_affinity":  # as affinity
+        yield f"`{path}`", _takes(word), word.means, "" if prefix else _on_change(word.name)
+        if word.name != "anti_affinity":  # same keys as affinity
             item = "[]" if word.kind is Kind.RULES else ""
-            yield from _lines(f"{path}{item}.", word.words, executor)
+            yield from _lines(f"{path}{item}.", word.words)
 
 
 def _on_change(word: str) -> str:
@@ -51,8 +40,14 @@ def _on_change(word: str) -> str:
     for key, effect in effects().items():
         if key == name or key.startswith(f"{name}."):
             is_replaced = effect.consequence is Consequence.NEW_TASK
-            return "are replaced" if is_replaced else f"go on; {effect.remark}"
+            return "are replaced" if is_replaced else f"keep running; {effect.remark}"
     return ""
+
+
+def _range(word: Word) -> str:
+    """Return the bounds of a number in decimal notation."""
+    low, high = (f"{bound:,f}".rstrip("0").rstrip(".") for bound in (word.low, word.high))
+    return low if low == high else f"{low} to {high}"
 
 
 def _takes(word: Word) -> str:
@@ -61,23 +56,22 @@ def _takes(word: Word) -> str:
         case Kind.FLAG:
             return "true or false" + needed
         case Kind.WHOLE | Kind.NUMBER:
-            span = f"{word.low}" if word.low == word.high else f"{word.low} to {word.high}"
-            return span + needed
+            return _range(word) + needed
         case Kind.CHOICE:
             return " or ".join(f"`{choice}`" for choice in word.choices) + needed
         case Kind.TEXT:
-            return "text" + needed
+            return "a string" + needed
         case Kind.SIZE:
             return "a size, such as `10g`"
         case Kind.TEXTS:
-            return "a list of texts"
+            return "a list of strings"
         case Kind.WHOLES:
-            return f"a list of numbers, {word.low} to {word.high}"
+            return f"a list of integers, {_range(word)}"
         case Kind.LABELS:
-            return "a map of texts"
+            return "a mapping of strings"
         case Kind.MAPPING:
             return "a mapping"
         case Kind.TEXT_OR_MAPPING:
-            return "text or a mapping"
+            return "a string or a mapping"
         case Kind.RULES:
             return "a list of names or mappings"

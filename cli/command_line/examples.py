@@ -1,0 +1,193 @@
+"""Usage examples of every command, for its `--help`, the reference and the man page.
+
+Imported only when help is printed. A test parses every example with the real parser.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+__all__ = ["EXAMPLES", "HEADING", "examples_of", "format_examples"]
+
+HEADING: Final = "examples:"
+
+EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
+    "up": {
+        "dray up": "deploy compose.yaml of this directory, and wait until it runs",
+        "dray up --dry-run": "preview the changes",
+        "dray up -f compose.yaml -f prod.yaml --pull always": "merge two files; re-resolve tags",
+    },
+    "watch": {"dray watch web": "deploy web, then sync or rebuild it when its files change"},
+    "down": {
+        "dray down -p shop": "remove the project shop, but keep its volumes",
+        "dray down shop/worker": "remove one service",
+    },
+    "ls": {"dray ls --format json": "list projects for a script"},
+    "config": {
+        "dray config": "print the merged file, with variables replaced",
+        "dray config -q": "only validate it, for example in CI",
+    },
+    "schema": {"dray schema > compose.schema.json": "save the schema for your editor"},
+    "import swarm": {
+        "dray import swarm": "write Compose files and a migration plan; change nothing",
+        "dray import swarm shop --apply": "migrate the stack shop",
+    },
+    "scale": {"dray scale shop/web=5 shop/worker=2": "scale two services at once"},
+    "stop": {"dray stop shop/worker": "stop one service"},
+    "start": {"dray start -p shop": "start all stopped services of shop"},
+    "restart": {"dray restart shop/web": "replace the containers of web in a rolling update"},
+    "history": {"dray history shop/web": "see who deployed each revision, and which ones failed"},
+    "diff": {
+        "dray diff shop/web": "show what the newest revision changed",
+        "dray diff shop/web 2 5": "compare revision 2 with revision 5",
+    },
+    "revert": {
+        "dray revert shop/web": "roll back to the last revision that worked",
+        "dray revert shop/web 3": "roll back to revision 3",
+        "dray revert -p shop": "undo the last `dray up` of shop",
+    },
+    "promote": {"dray promote shop/web": "give the new revision all the traffic"},
+    "run": {
+        "dray run shop/backup": "run the job backup now, and print its output",
+        "dray run -it shop/web sh": "open a shell in a new container of web",
+    },
+    "jobs": {
+        "dray jobs": "list all jobs",
+        "dray jobs shop/backup": "list the runs of one job",
+    },
+    "ps": {
+        "dray ps -p shop": "list the tasks of shop",
+        "dray ps -a shop/worker": "include crashed containers and replaced tasks",
+        "dray ps -n n2": "list the tasks on node n2",
+    },
+    "logs": {
+        "dray logs -f shop/web": "follow the logs of all replicas",
+        "dray logs --since 10m -t shop/web.2": "show the last 10 minutes of replica 2",
+    },
+    "exec": {
+        "dray exec shop/web sh": "open a shell in a replica of web",
+        "dray exec -T shop/db pg_dump -U postgres shop > shop.sql": "save a command's output",
+    },
+    "cp": {"dray cp shop/web.1:/etc/nginx/nginx.conf .": "copy a file out of replica 1"},
+    "port": {"dray port shop/web 80": "show where container port 80 is published"},
+    "port-forward": {"dray port-forward shop/db 15432:5432": "reach db at 127.0.0.1:15432"},
+    "explain": {"dray explain shop/web": "find out why web is pending, crashing or not updated"},
+    "events": {
+        "dray events --warnings --since 1h": "show what went wrong in the last hour",
+        "dray events -p shop --follow": "follow the events of shop",
+    },
+    "dns": {"dray dns db -p shop --service web": "resolve db as a container of web would"},
+    "top": {"dray top -p shop --once": "print the resource usage of shop once"},
+    "ui": {"dray ui nodes": "open the list of nodes"},
+    "images": {"dray images n1 n2": "list the images on two nodes"},
+    "volume ls": {"dray volume ls -p shop --size": "list the volumes of shop with their sizes"},
+    "volume cp": {"dray volume cp ./photos shop/media:/": "copy a directory into a volume"},
+    "volume backup": {"dray volume backup shop/media media.tar": "save a volume to a file"},
+    "volume restore": {"dray volume restore media.tar shop/media": "restore it from that file"},
+    "volume move": {"dray volume move shop/pgdata n2": "move the volume of a stopped service"},
+    "volume recover": {
+        "dray volume recover shop/pgdata --from n2": "use the stale copy on n2 for a lost volume"
+    },
+    "volume rm": {"dray volume rm shop/cache": "delete a volume and its data"},
+    "system df": {"dray system df": "show disk usage on all nodes"},
+    "system prune": {"dray system prune --all n1": "free disk space on n1"},
+    "ingress enable": {
+        "dray ingress enable --email ops@example.com": "serve HTTPS with Let's Encrypt"
+    },
+    "ingress status": {"dray ingress status": "check which host names have a certificate"},
+    "ingress authority": {"dray ingress authority > ca.pem": "save the CA of internal host names"},
+    "ingress disable": {"dray ingress disable": "stop the proxies"},
+    "status": {"dray status": "check the leader, etcd and the nodes"},
+    "node ls": {"dray node ls": "list nodes with their conditions and faults"},
+    "node members": {"dray node members n1": "show the cluster as n1 sees it through gossip"},
+    "node drain": {"dray node drain n2": "move the tasks off n2 before maintenance"},
+    "node pause": {"dray node pause n2": "keep new tasks off n2"},
+    "node activate": {"dray node activate n2": "return n2 to service"},
+    "node label": {"dray node label n1 disk=ssd zone-": "set the label disk, and remove zone"},
+    "node rm": {"dray node rm n3": "remove a node that will not come back"},
+    "node orphans": {"dray node orphans": "list containers that the cluster does not know"},
+    "node rotate-key": {"dray node rotate-key": "rotate the gossip key"},
+    "node run": {"dray node run": "run the node daemon in the foreground"},
+    "node config": {"dray node config": "show each setting and its source"},
+    "node doctor": {"dray node doctor": "find firewall rules that block containers on this node"},
+    "rebalance": {
+        "dray rebalance": "show the moves that would balance the nodes",
+        "dray rebalance --apply": "make them",
+        "dray rebalance --automatic on --between 02:00-05:00": "rebalance every night (UTC)",
+    },
+    "failover": {"dray failover --delay 30s": "wait 30 s before replacing a lost node's tasks"},
+    "cost": {"dray cost": "show costs, from the nodes' `price` labels"},
+    "init": {"dray init --advertise 192.0.2.1": "create a cluster on this host, as root"},
+    "join": {
+        "dray join 192.0.2.1 --token - < token.txt": "join as a worker, as root",
+        "dray join 192.0.2.1 --manager": "join as a manager; prompts for the token",
+    },
+    "leave": {"dray leave": "move this node's tasks away, then leave the cluster"},
+    "dev": {"dray dev": "run a one-node cluster until Ctrl-C"},
+    "backup": {
+        "dray backup cluster.backup": "save the cluster; prompts for a passphrase",
+        "dray backup /srv/backups --keep 14 --passphrase-file /etc/dray/passphrase": "from cron",
+    },
+    "restore": {"dray restore cluster.backup": "restore the cluster on this host"},
+    "recover-quorum": {"dray recover-quorum": "continue with this manager as the only one"},
+    "readdress": {"dray readdress --advertise 192.0.2.20": "announce this node's new address"},
+    "secure": {"dray secure": "migrate a cluster from an external etcd to mTLS and managed etcd"},
+    "scheduler": {
+        "dray scheduler run": "run a scheduler in the foreground",
+        "dray scheduler config": "show each setting and its source",
+    },
+    "docker-api": {
+        "dray docker-api --read-only --socket /srv/docker.sock": "serve a read-only socket"
+    },
+    "login": {"dray login 192.0.2.1 --name production": "log in; prompts for the token"},
+    "context ls": {"dray context ls": "list the clusters that you have logged in to"},
+    "context use": {"dray context use staging": "send all later commands to staging"},
+    "context show": {"dray context show production": "show the details of one context"},
+    "context renew": {"dray context renew": "renew the certificate of the current context"},
+    "context rm": {"dray context rm staging": "delete a context and its key"},
+    "whoami": {"dray --context production whoami": "show your role in production"},
+    "token create": {
+        "dray token create --ttl 1h": "create a token for workers, valid for an hour",
+        "dray token create --manager": "create a token for managers",
+        "dray token create --user eve": "create a login token for eve",
+    },
+    "token ls": {"dray token ls": "list the valid tokens"},
+    "token rm": {"dray token rm ID": "revoke a token by its id in that list"},
+    "user add": {
+        "dray user add eve --role deployer --project 'shop*'": "let eve deploy matching projects"
+    },
+    "user set": {"dray user set eve --cpus 8 --memory 16g": "give eve a quota"},
+    "user ls": {"dray user ls": "list users with their roles and quotas"},
+    "user rm": {"dray user rm eve": "revoke eve's access"},
+    "authority show": {"dray authority show": "see who still depends on an old CA"},
+    "authority replace": {
+        "dray authority replace": "start a CA rotation",
+        "dray authority replace --finish": "stop trusting the old CA",
+    },
+    "secrets show": {"dray secrets show": "check the progress of a rotation"},
+    "secrets rotate": {
+        "dray secrets rotate": "re-encrypt all secrets with a new key",
+        "dray secrets rotate --finish": "delete the old key",
+    },
+    "completion": {"source <(dray completion bash)": "enable completion in this shell"},
+    "version": {"dray version": "show the version"},
+}
+"""By command, or by command and action: shell command lines, each with its purpose."""
+
+
+def examples_of(command: str) -> dict[str, str]:
+    """Return the examples of a command such as "up" or "node drain"; for "node", of all actions."""
+    return {
+        line: purpose
+        for name, examples in EXAMPLES.items()
+        if name == command or name.startswith(f"{command} ")
+        for line, purpose in examples.items()
+    }
+
+
+def format_examples(command: str, indent: str = "") -> str:
+    """Return a command's examples as shell text: each line below a comment with its purpose."""
+    return "".join(
+        f"{indent}# {purpose}\n{indent}{line}\n" for line, purpose in examples_of(command).items()
+    )

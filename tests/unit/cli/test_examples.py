@@ -1,0 +1,62 @@
+"""Every command has usage examples, and every example is a valid command line."""
+
+from __future__ import annotations
+
+import shlex
+
+import pytest
+
+from dray.cli.app import GROUPS, VERBS, _parser, actions_of, main
+from dray.cli.command_line.examples import EXAMPLES, examples_of
+
+SHELL_OPERATORS = frozenset("()<>|;&")
+COMMANDS = [
+    f"{verb} {action}".strip() for verb in VERBS for action in list(actions_of(verb)) or [""]
+]
+# These pass `--help` on to the daemon's own parser.
+PASSED_THROUGH = ("node run", "node config", "node doctor")
+
+
+def dray_arguments(line: str) -> list[str]:
+    """Return the arguments that a shell would pass to `dray` for a command line."""
+    lexer = shlex.shlex(line, posix=True, punctuation_chars=True)
+    lexer.whitespace_split = True
+    words = list(lexer)
+    words = words[words.index("dray") + 1 :]
+    operators = (index for index, word in enumerate(words) if set(word) <= SHELL_OPERATORS)
+    return words[: next(operators, len(words))]
+
+
+def test_every_command_and_action_has_examples() -> None:
+    """No command lacks examples, and no example belongs to a command that is gone."""
+    assert sorted(name for name, examples in EXAMPLES.items() if examples) == sorted(COMMANDS)
+
+
+@pytest.mark.parametrize("command", EXAMPLES)
+def test_examples_parse(command: str) -> None:
+    """The real parser accepts each example, as the command that it is listed under."""
+    verb, _, action = command.partition(" ")
+    for line in EXAMPLES[command]:
+        parsed, unknown = _parser().parse_known_args(dray_arguments(line))
+        assert (parsed.verb, unknown) == (verb, []), line
+        assert not action or action in vars(parsed).values(), line
+
+
+@pytest.mark.parametrize("command", sorted({*VERBS, *COMMANDS} - {*PASSED_THROUGH}))
+def test_help_ends_with_the_examples(command: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """Examples are not wrapped, so that they can be copied."""
+    with pytest.raises(SystemExit):
+        main([*command.split(), "--help"], {})
+    lines = capsys.readouterr().out.partition("\nexamples:\n")[2].splitlines()
+    assert lines
+    assert [line.strip() for line in lines[1::2]] == list(examples_of(command))
+
+
+def test_help_lists_each_command_once_in_its_group(capsys: pytest.CaptureFixture[str]) -> None:
+    """`dray --help` has a section per group."""
+    main([], {})
+    sections = capsys.readouterr().out.split("\n\n")
+    for title, verbs in GROUPS.items():
+        (section,) = [text for text in sections if text.startswith(f"{title.lower()} commands:")]
+        assert [line.split()[0] for line in section.splitlines()[1:]] == list(verbs)
+    assert sum(map(len, GROUPS.values())) == len(VERBS)
