@@ -1,1 +1,1 @@
-"""The node's name server: answers containers from local facts only."""
+"""The node's DNS server: service discovery from gossip state, and forwarding of other names."""

@@ -1,12 +1,11 @@
-"""Receives and answers many DNS queries with one system call each.
+"""Receives and answers DNS queries in batches, with recvmmsg(2) and sendmmsg(2).
 
-A socket of Python takes one datagram a call, as bytes of its own beside an address as text. Here
-libc's recvmmsg(2) and sendmmsg(2) fill and send memory that is allocated once: an answer is written
-over its query, whose id and source stay where they are. With 64 queries waiting one takes 5 to 6 µs
-of processor time instead of 8 to 9; one that comes alone would take 5 µs longer, so `DnsServer`
-takes the first few singly. Sending several answers to one client as one (UDP_SEGMENT) saves more
-for 8 sockets, and nothing for 16, which is what a busy machine has. IPv4 only; `Batch.make` returns
-None where libc lacks these calls.
+A Python socket reads one datagram per call and allocates its bytes and its address. Here libc fills
+and sends preallocated memory: a response overwrites its query, whose id and source stay in place.
+With 64 queries waiting, each costs 5 to 6 µs of CPU time instead of 8 to 9. A lone query would take
+5 µs longer, so `DnsServer` reads the first few one at a time. Coalescing responses to one client
+(UDP_SEGMENT) saves more with 8 sockets, but nothing with the 16 of a busy node. IPv4 only;
+`Batch.make` returns None if libc lacks these calls.
 """
 
 from __future__ import annotations
@@ -24,10 +23,10 @@ from dray.node.dns.core.config import ServerCounts
 
 __all__ = ["DATAGRAMS_MAX", "QUERY_BYTES_MAX", "Batch"]
 
-DATAGRAMS_MAX: Final = 64  # of one socket before the others have their turn
+DATAGRAMS_MAX: Final = 64  # read from one socket before moving on to the next
 QUERY_BYTES_MAX: Final = 4_096  # a query has one name; a longer datagram is cut and malformed
 _ID_BYTES: Final = 2
-# Whole pages apart, all beginnings would be in the same few lines of the processor's cache.
+# Padded: page-aligned slots would all start in the same few CPU cache lines.
 _SLOT_BYTES: Final = QUERY_BYTES_MAX + 192
 
 # <sys/socket.h> and <linux/in.h> where pointers have 64 bits.
@@ -39,11 +38,11 @@ _LENGTHS: Final = [struct.Struct("=" + "56xI4x" * n) for n in range(DATAGRAMS_MA
 _SOURCES: Final = [struct.Struct("4x4s8x" * n) for n in range(DATAGRAMS_MAX + 1)]
 
 Miss = Callable[[socket.socket, bytes, tuple[str, int]], None]
-"""Answers a datagram that came to a socket from a source, and that no ready answer fits."""
+"""Handles a cache miss; called with the socket, the datagram and its source."""
 
 
-class _Memory:
-    """Memory that the kernel reads and writes, as bytes for Python and as an address for it."""
+class _KernelBuffer:
+    """A buffer shared with the kernel: bytes for Python, and an address for system calls."""
 
     def __init__(self, size_bytes: int) -> None:
         # A slice of a map is bytes, without another copy as of a bytearray.
@@ -52,7 +51,7 @@ class _Memory:
 
 
 class Batch:
-    """Room for the datagrams of one look at a socket. For one thread, and any number of sockets."""
+    """Buffers for one batch of datagrams. For one thread, and any number of sockets."""
 
     def __init__(self) -> None:
         """Allocate it; see `make`."""
@@ -63,20 +62,20 @@ class Batch:
         ]
         self._send = libc.sendmmsg
         self._send.argtypes = [ctypes.c_int, ctypes.c_void_p, ctypes.c_uint, ctypes.c_int]
-        self._data = _Memory(DATAGRAMS_MAX * _SLOT_BYTES)
-        self._names = _Memory(DATAGRAMS_MAX * _NAME.size)
-        self._vectors_in = _Memory(DATAGRAMS_MAX * _VECTOR.size)
-        self._vectors_out = _Memory(DATAGRAMS_MAX * _VECTOR.size)
-        self._in = _Memory(DATAGRAMS_MAX * _HEADER.size)
-        self._out = _Memory(DATAGRAMS_MAX * _HEADER.size)
+        self._data = _KernelBuffer(DATAGRAMS_MAX * _SLOT_BYTES)
+        self._names = _KernelBuffer(DATAGRAMS_MAX * _NAME.size)
+        self._vectors_in = _KernelBuffer(DATAGRAMS_MAX * _VECTOR.size)
+        self._vectors_out = _KernelBuffer(DATAGRAMS_MAX * _VECTOR.size)
+        self._in = _KernelBuffer(DATAGRAMS_MAX * _HEADER.size)
+        self._out = _KernelBuffer(DATAGRAMS_MAX * _HEADER.size)
         self._sizes_out = memoryview(self._vectors_out.bytes).cast("Q")[1::2]
         self._starts = tuple(n * _SLOT_BYTES + _ID_BYTES for n in range(DATAGRAMS_MAX))
         for n in range(DATAGRAMS_MAX):
-            self._point(n, self._in, self._vectors_in)
-            self._point(n, self._out, self._vectors_out)
+            self._link_header(n, self._in, self._vectors_in)
+            self._link_header(n, self._out, self._vectors_out)
 
-    def _point(self, n: int, headers: _Memory, vectors: _Memory) -> None:
-        """Let the n-th header mean the n-th name and the n-th slot of the data."""
+    def _link_header(self, n: int, headers: _KernelBuffer, vectors: _KernelBuffer) -> None:
+        """Point the n-th header at the n-th address and data slot."""
         slot = self._data.address + n * _SLOT_BYTES
         _VECTOR.pack_into(vectors.bytes, n * _VECTOR.size, slot, QUERY_BYTES_MAX)
         name = self._names.address + n * _NAME.size
@@ -86,7 +85,7 @@ class Batch:
 
     @classmethod
     def make(cls) -> Batch | None:
-        """Return room for datagrams; None where this machine's libc is not such."""
+        """Return a batch, or None if the platform is not 64-bit or lacks sendmmsg."""
         is_64_bits = sys.maxsize > 2**32
         return cls() if is_64_bits and hasattr(ctypes.CDLL(None), "sendmmsg") else None
 
@@ -98,14 +97,14 @@ class Batch:
         counts: ServerCounts,
         most: int = DATAGRAMS_MAX,
     ) -> int:
-        """Answer what has arrived at a socket; return how many datagrams there were.
+        """Answer the queries waiting at a socket; return how many datagrams were read.
 
         Args:
-            bound: An IPv4 socket that does not block.
-            tables: Ready answers less their ids by queries less their ids, by packed address.
-            miss: Is called with each datagram that none fits, after those before it were answered.
-            counts: Where it is noted.
-            most: How many to take, at most `DATAGRAMS_MAX`.
+            bound: A non-blocking IPv4 socket.
+            tables: Cached responses, by packed client address and then by query; without DNS ids.
+            miss: Called for each cache miss, after the earlier datagrams were answered.
+            counts: The counters to update.
+            most: Maximum number of datagrams, at most `DATAGRAMS_MAX`.
         """
         descriptor = bound.fileno()
         at = self._in.address
@@ -125,7 +124,7 @@ class Batch:
                 counts.unsent += self._send_all(descriptor, begin, n)
                 begin = n + 1
                 missed += 1
-                miss(bound, *self._datagram(n, length))
+                miss(bound, *self._read_datagram(n, length))
                 continue
             size = len(answer)
             data[start : start + size] = answer
@@ -148,7 +147,7 @@ class Batch:
             begin += max(sent, 1)
         return unsent
 
-    def _datagram(self, n: int, length: int) -> tuple[bytes, tuple[str, int]]:
+    def _read_datagram(self, n: int, length: int) -> tuple[bytes, tuple[str, int]]:
         """Return a datagram and where it came from, as a socket of Python does."""
         at = n * _SLOT_BYTES
         name = self._names.bytes[n * _NAME.size : (n + 1) * _NAME.size]

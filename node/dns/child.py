@@ -1,12 +1,12 @@
-"""The name server's process: `python -m dray.node.dns.child`, started by `service` alone.
+"""Runs the DNS server process, `python -m dray.node.dns.child`, which only `service` starts.
 
-It is a process of its own so that nobody waits for a name while the agent or gossip computes. It
-gets listening sockets and one end of a socket pair from its parent, receives over that what it has
-to know (`core.feed`), and notices the parent's end when the pair is closed.
+It is a separate process so that the agent and gossip never delay a lookup. It inherits the
+listening sockets and one end of a socket pair, over which it receives its data (`core.feed`). EOF
+on that pair means that the daemon has exited.
 
-Then it ends as well (the kernel kills it should it be too busy to notice). If it was given a place
-(`handover`) it continues to answer from what it knows, until the next daemon's server takes over or
-no container is left that could ask.
+The server then exits too (the kernel kills it if it is too busy to notice). If it was given a
+handover socket (`handover`), it instead keeps serving its last data until the next daemon's server
+takes over or no container is left.
 """
 
 from __future__ import annotations
@@ -47,16 +47,16 @@ if TYPE_CHECKING:
 __all__ = ["main"]
 
 RESOLV_CONF_BYTES_MAX: Final = 65_536
-LOOK_AROUND_S: Final = 1.0  # between two looks whether there is a successor, or anybody to ask
+LOOK_AROUND_S: Final = 1.0  # between checks for a successor and for remaining clients
 RESOLV_CONF_EVERY_S: Final = 2  # how soon a changed list of name servers is noticed
 READ_BYTES_MAX: Final = 2**20  # of messages read ahead
-# Long-lived objects are rarely looked at: a full collection delays all answers, by some 30 ms with
-# 10,000 endpoints.
+# Garbage collection thresholds. Full collections are rare because one delays all responses, by
+# about 30 ms with 10,000 endpoints.
 COLLECT_AFTER: Final = (50_000, 20, 1_000)
 _PR_SET_PDEATHSIG: Final = 1  # <linux/prctl.h>
 
 
-class _Child:
+class _ServerProcess:
     """The server, and its messages from and to the daemon."""
 
     def __init__(
@@ -77,12 +77,14 @@ class _Child:
         self._server = DnsServer(config, clock=clock, rng=rng, id_rng=system)
         self._upstreams: tuple[HostPort, ...] | None = None
         self._staying = staying
-        self._place = Place(staying.place) if staying is not None else None
-        self._place_fault = ""
+        self._handover_socket = Place(staying.place) if staying is not None else None
+        self._handover_fault = ""
         self._clients: tuple[str, ...] = ()
         self._is_answering = asyncio.Event()
-        self._is_alone = False
-        self._is_left = asyncio.Event()  # a daemon that connected is gone, or has its own server
+        self._is_orphaned = False
+        self._handover_ended = (
+            asyncio.Event()
+        )  # a daemon that connected is gone, or has its own server
 
     async def run(self, reader: asyncio.StreamReader, bound: BoundSockets) -> None:
         """Serve until the parent is gone, and longer where that is wanted."""
@@ -91,16 +93,18 @@ class _Child:
             while (message := await read_frame(reader)) is not None:
                 kind, *arguments = message
                 if kind == Kind.START:
-                    _settle_memory()
-                    started.append(group.create_task(self._server.run(self._ready, bound)))
+                    _freeze_gc()
+                    started.append(group.create_task(self._server.run(self._on_ready, bound)))
                     started.append(group.create_task(self._watch()))
                     started.append(group.create_task(self._adjust_priority()))
-                    if self._place is not None:
-                        started.append(group.create_task(self._receive_next(self._place, bound)))
+                    if self._handover_socket is not None:
+                        started.append(
+                            group.create_task(self._accept_handovers(self._handover_socket, bound))
+                        )
                 elif kind == Kind.EXPLAIN:
                     group.create_task(self._explain(*arguments))
                 elif kind == Kind.SERVICES:
-                    await self._take(*arguments)
+                    await self._apply_updates(*arguments)
                 elif kind == Kind.MEMBERS:
                     self._mirror.set_members(*arguments)
                     self._server.take(self._mirror, ())
@@ -109,35 +113,35 @@ class _Child:
                     self._clients = tuple(arguments[0])
                     self._server.set_clients(arguments[0])
                 await pause()
-            if started and self._staying is not None and self._place is not None:
-                await self._outlive(self._staying, self._place)
-            for each in started:
-                each.cancel()
+            if started and self._staying is not None and self._handover_socket is not None:
+                await self._serve_orphaned(self._staying, self._handover_socket)
+            for task in started:
+                task.cancel()
 
     # ---- without the parent
 
-    async def _outlive(self, staying: Staying, place: Place) -> None:
+    async def _serve_orphaned(self, staying: Staying, place: Place) -> None:
         """Continue to answer without the parent, as long as there are clients and no successor."""
-        self._is_alone = True
-        _be_silent()
+        self._is_orphaned = True
+        _detach_output()
         while not place.has_successor():
             if not _has_entries(staying.clients):
                 place.leave()
                 return
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LOOK_AROUND_S):
-                    await self._is_left.wait()
-            self._is_left.clear()
+                    await self._handover_ended.wait()
+            self._handover_ended.clear()
         await self._server.finish()
 
-    async def _receive_next(self, place: Place, bound: BoundSockets) -> None:
-        """Take the place once names are answered; serve each daemon that connects to it."""
+    async def _accept_handovers(self, place: Place, bound: BoundSockets) -> None:
+        """Claim the handover socket once serving; then serve each daemon that connects to it."""
         await self._is_answering.wait()
         try:
             place.take()
         except OSError as error:
-            self._place_fault = f"DNS will stop with the daemon: {error}"
-        self._tell(frame(Kind.READY, os.getpid()))
+            self._handover_fault = f"DNS will stop with the daemon: {error}"
+        self._send_to_daemon(frame(Kind.READY, os.getpid()))
         loop = asyncio.get_running_loop()
         async with asyncio.TaskGroup() as group:
             while place.listener is not None:
@@ -145,72 +149,74 @@ class _Child:
                 group.create_task(self._hand_over(connection, bound))
 
     async def _hand_over(self, connection: socket.socket, bound: BoundSockets) -> None:
-        """Hand the sockets to a daemon, unless this server has one; wait until it is done."""
+        """Pass the sockets to a new daemon if this server is orphaned; wait until it is done."""
         with contextlib.closing(connection), contextlib.suppress(OSError):
-            if self._is_alone:
+            if self._is_orphaned:
                 known = (key for key in self._mirror.services() if self._mirror.endpoints(key))
                 hand_over(connection, bound, known, self._clients)
                 connection.setblocking(False)
                 await asyncio.get_running_loop().sock_recv(connection, 1)
-                self._is_left.set()
+                self._handover_ended.set()
 
     # ---- with the parent
 
-    async def _take(self, updates: list[ServiceUpdate]) -> None:
-        """Take over services as they are now, one by one; queries are answered in between."""
-        for each in updates:
+    async def _apply_updates(self, updates: list[ServiceUpdate]) -> None:
+        """Apply service updates one at a time, answering queries in between."""
+        for update in updates:
             await pause()
-            service = self._mirror.put(each)
+            service = self._mirror.put(update)
             await pause()
             self._server.take(self._mirror, (service,))
 
-    def _ready(self) -> None:
+    def _on_ready(self) -> None:
         self._is_answering.set()
-        if self._place is None:
-            self._tell(frame(Kind.READY, os.getpid()))
+        if self._handover_socket is None:
+            self._send_to_daemon(frame(Kind.READY, os.getpid()))
 
-    def _tell(self, message: bytes) -> None:
-        if not self._is_alone:
+    def _send_to_daemon(self, message: bytes) -> None:
+        if not self._is_orphaned:
             self._writer.write(message)
 
     async def _explain(self, number: int, query: DnsQuery) -> None:
         from dray.node.dns.explain import explain  # it takes memory, and few ask
 
         try:
-            found = await explain(query, self._server)
+            explanation = await explain(query, self._server)
         except InvalidRequest as error:
-            self._tell(frame(Kind.EXPLAINED, number, None, error.message, error.hint))
+            self._send_to_daemon(frame(Kind.EXPLAINED, number, None, error.message, error.hint))
         else:
-            self._tell(frame(Kind.EXPLAINED, number, found))
+            self._send_to_daemon(frame(Kind.EXPLAINED, number, explanation))
 
     async def _watch(self) -> None:
         """Keep the upstream servers up to date, and tell the parent what has changed."""
         turn = 0
         text: str | None = None
         stamp: tuple[int, ...] | None = None
-        told = b""
+        last_status = b""
         while True:
-            newest = _stamp(self._resolv_conf) if turn % RESOLV_CONF_EVERY_S == 0 else stamp
+            newest = (
+                _fingerprint_file(self._resolv_conf) if turn % RESOLV_CONF_EVERY_S == 0 else stamp
+            )
             if newest != stamp or text is None:
                 stamp = newest
                 newer = await asyncio.to_thread(_read, self._resolv_conf)
                 if newer != text and self._server.forwarder is not None:
                     text = newer
-                    own = (*self._config.listen, *self._server.addresses())
-                    self._upstreams = upstreams_of(parse_resolv_conf(text), own)
+                    own_addresses = (*self._config.listen, *self._server.addresses())
+                    self._upstreams = upstreams_of(parse_resolv_conf(text), own_addresses)
                     self._server.set_upstreams(self._upstreams)
-            servers = [str(each) for each in self._upstreams or ()]
+            servers = [str(server) for server in self._upstreams or ()]
             status = frame(Kind.STATUS, self._server.counts, self._faults(), servers)
-            if status != told:
-                self._tell(status)
-                told = status
+            if status != last_status:
+                self._send_to_daemon(status)
+                last_status = status
             await sleep_in_step(self._clock, 1.0)
             turn += 1
 
     async def _adjust_priority(self) -> None:
-        """Adjust the priority to the processor time that is used.
+        """Adjust the scheduling priority to the CPU usage.
 
-        While little is used, the kernel says when it is time for a look.
+        While usage is low, a profiling timer triggers the next check instead of polling.
         """
         urgency = Urgency()
         apply(is_urgent=urgency.is_urgent)
@@ -234,29 +240,29 @@ class _Child:
 
     def _faults(self) -> dict[str, str]:
         forwarder = self._server.forwarder
-        found = {"place": self._place_fault} if self._place_fault else {}
+        faults = {"place": self._handover_fault} if self._handover_fault else {}
         if forwarder is None or self._upstreams is None:
-            return found
+            return faults
         if not forwarder.servers():
-            found["none"] = (
+            faults["none"] = (
                 f"{self._resolv_conf} has no usable name server, so containers can only resolve "
                 "names of the cluster: add a `nameserver` line"
             )
         for address in forwarder.loops():
-            found[f"loop {address}"] = (
+            faults[f"loop {address}"] = (
                 f"the name server {address} in {self._resolv_conf} forwards to this node, and is "
                 "not used: name another one"
             )
-        return found
+        return faults
 
 
-def _stamp(path: Path) -> tuple[int, ...]:
-    """Return what changes with a file; empty when it is not there."""
+def _fingerprint_file(path: Path) -> tuple[int, ...]:
+    """Return a fingerprint that changes with the file; empty if the file is missing."""
     try:
-        found = path.stat()
+        status = path.stat()
     except OSError:
         return ()
-    return found.st_dev, found.st_ino, found.st_mtime_ns, found.st_size
+    return status.st_dev, status.st_ino, status.st_mtime_ns, status.st_size
 
 
 def _read(path: Path) -> str:
@@ -268,24 +274,24 @@ def _read(path: Path) -> str:
         return ""
 
 
-def _has_entries(folder: Path) -> bool:
-    """Return whether there is anything in a folder."""
+def _has_entries(directory: Path) -> bool:
+    """Return whether a directory has any entries."""
     try:
-        with os.scandir(folder) as entries:
+        with os.scandir(directory) as entries:
             return any(entries)
     except OSError:
         return False
 
 
-def _be_silent() -> None:
-    """Close the parent's output: someone may be waiting for its end."""
+def _detach_output() -> None:
+    """Redirect inherited output to /dev/null, because a reader may be waiting for EOF."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     for number in (sys.stdout.fileno(), sys.stderr.fileno()):
         os.dup2(nowhere, number)
     os.close(nowhere)
 
 
-def _settle_memory() -> None:
+def _freeze_gc() -> None:
     """Exclude all objects that exist now from garbage collection."""
     gc.collect()
     gc.freeze()
@@ -293,54 +299,56 @@ def _settle_memory() -> None:
 
 
 async def _serve(control: int, bound: BoundSockets, staying: Staying | None) -> None:
-    with socket.socket(fileno=control) as own:
-        reader, writer = await asyncio.open_unix_connection(sock=own, limit=READ_BYTES_MAX)
+    with socket.socket(fileno=control) as control_socket:
+        reader, writer = await asyncio.open_unix_connection(
+            sock=control_socket, limit=READ_BYTES_MAX
+        )
         first = await read_frame(reader)
         if first is None:
             return
         kind, config, resolv_conf = first
         assert kind == Kind.CONFIG, kind
-        child = _Child(config, resolv_conf, staying, writer, SystemClock())
+        child = _ServerProcess(config, resolv_conf, staying, writer, SystemClock())
         try:
             await child.run(reader, bound)
         finally:
             writer.close()
 
 
-def _end_with(parent_pid: int) -> None:
+def _exit_with_parent(parent_pid: int) -> None:
     """Let the kernel end this process when its parent ends; end now if that has happened."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if os.getppid() != parent_pid:
         sys.exit(0)
 
 
-def _go_on_in_background() -> None:
-    """Leave the parent: its end, and that of its terminal, are not this process's."""
+def _daemonize() -> None:
+    """Daemonize, so that this process survives its parent and the parent's terminal."""
     if os.fork():
         os._exit(0)
     os.setsid()
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # the machine's way to end it
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # the host stops it this way at shutdown
 
 
 def main() -> None:
     """Run the process; its argument says which descriptors are what."""
-    given = json.loads(sys.argv[1])
-    staying = Staying(*map(Path, given["staying"])) if given["staying"] else None
+    arguments = json.loads(sys.argv[1])
+    staying = Staying(*map(Path, arguments["staying"])) if arguments["staying"] else None
     # The parent says when to end, also when a signal meets the whole group.
-    for each in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(each, signal.SIG_IGN)
+    for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(signal_number, signal.SIG_IGN)
     if staying is None:
-        _end_with(given["parent"])
+        _exit_with_parent(arguments["parent"])
     else:
-        _go_on_in_background()
-    apply(is_urgent=False)  # until it has learnt what there is
+        _daemonize()
+    apply(is_urgent=False)  # until the initial data is loaded
     bound = BoundSockets(
-        [socket.socket(fileno=number) for number in given["udp"]],
-        [socket.socket(fileno=number) for number in given["tcp"]],
+        [socket.socket(fileno=number) for number in arguments["udp"]],
+        [socket.socket(fileno=number) for number in arguments["tcp"]],
     )
     for listening in (*bound.udp, *bound.tcp):
         listening.setblocking(False)
-    asyncio.run(_serve(given["control"], bound, staying))
+    asyncio.run(_serve(arguments["control"], bound, staying))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Explains what the node's name server answers to a name: the text behind `dray dns`."""
+"""Explains how the node's DNS server resolves a name, for `dray dns`."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ __all__ = ["explain"]
 
 
 async def explain(query: DnsQuery, server: DnsServer) -> DnsAnswer:
-    """Return what a server answers to a query, and why. Called on the server's loop.
+    """Return the server's response to a query, and the reasons. Runs on the server's loop.
 
     Raises:
-        InvalidRequest: The name, the type, the project or the service cannot be.
+        InvalidRequest: The name, type, project or service is invalid.
     """
     asked = _parse(query)
-    asker = _asker(query, server)
+    asker = _get_client(query, server)
     found = server.zone.find(asked.labels, asker)
     answer = resolve(asked, server.zone, asker, server.rng, TCP_BYTES_MAX)
     if isinstance(answer, Forward):
-        return await _forwarded(asked, server)
-    return _told(asked, found, answer, server.zone.view)
+        return await _explain_forwarded(asked, server)
+    return _explain_zone_response(asked, found, answer, server.zone.view)
 
 
 def _parse(query: DnsQuery) -> Query:
@@ -52,8 +52,8 @@ def _parse(query: DnsQuery) -> Query:
     return parsed
 
 
-def _asker(query: DnsQuery, server: DnsServer) -> Asker:
-    """Return on whose behalf a query asks."""
+def _get_client(query: DnsQuery, server: DnsServer) -> Asker:
+    """Return the client identity that a query is made for."""
     if not query.project:
         return NODE_ASKER
     if not query.service:
@@ -72,19 +72,21 @@ def _asker(query: DnsQuery, server: DnsServer) -> Asker:
     return Asker(query.project, networks)
 
 
-def _told(asked: Query, found: Found, answer: Answer, view: FactView | None) -> DnsAnswer:
+def _explain_zone_response(
+    asked: Query, found: Found, answer: Answer, view: FactView | None
+) -> DnsAnswer:
     message = dns.message.from_wire(answer.variants[0])
-    endpoints = [endpoint for each in found.considered for endpoint in _endpoints(each, view)]
-    name = _shown(found.name or asked.labels)
+    endpoints = [endpoint for match in found.considered for endpoint in _endpoints(match, view)]
+    name = _format_name(found.name or asked.labels)
     source = "node" if found.is_node else "endpoints"
-    if any(each.vip for each in found.considered):
+    if any(match.vip for match in found.considered):
         source = "the service's own address"
     elif not found.considered and not found.is_node:
         source = "zone"
     return DnsAnswer(
         name=name,
         code=RCode(int(message.rcode())).name,
-        records=_records(message, name),
+        records=_format_records(message, name),
         endpoints=tuple(endpoints),
         source=source,
         is_last_resort=found.is_last_resort,
@@ -92,18 +94,18 @@ def _told(asked: Query, found: Found, answer: Answer, view: FactView | None) -> 
 
 
 def _endpoints(considered: Considered, view: FactView | None) -> list[DnsEndpoint]:
-    found: list[DnsEndpoint] = []
+    endpoints: list[DnsEndpoint] = []
     for judged in considered.selection.judged:
         node_id = judged.view.node_id
         member = view.member(node_id) if view is not None else None
         name = member.name if member is not None else ""
         is_used = judged.is_used
-        found.append(DnsEndpoint(judged.view.endpoint, node_id, name, is_used, judged.reason))
-    return found
+        endpoints.append(DnsEndpoint(judged.view.endpoint, node_id, name, is_used, judged.reason))
+    return endpoints
 
 
-async def _forwarded(asked: Query, server: DnsServer) -> DnsAnswer:
-    name = _shown(asked.labels)
+async def _explain_forwarded(asked: Query, server: DnsServer) -> DnsAnswer:
+    name = _format_name(asked.labels)
     if server.forwarder is None:
         return DnsAnswer(name, RCode.SERVFAIL.name, source="upstream")
     kept, was_known = await server.forwarder.look_up(question_of(asked))
@@ -113,12 +115,12 @@ async def _forwarded(asked: Query, server: DnsServer) -> DnsAnswer:
     return DnsAnswer(
         name=name,
         code=dns.rcode.to_text(message.rcode()),
-        records=_records(message),
+        records=_format_records(message),
         source="cache" if was_known else f"upstream {kept.source}",
     )
 
 
-def _records(message: dns.message.Message, name: str = "") -> tuple[str, ...]:
+def _format_records(message: dns.message.Message, name: str = "") -> tuple[str, ...]:
     """Return the answer's records as text; those of the name asked for under its full name."""
     return tuple(
         f"{name or rrset.name.to_text()} {rrset.ttl} IN "
@@ -128,8 +130,8 @@ def _records(message: dns.message.Message, name: str = "") -> tuple[str, ...]:
     )
 
 
-def _shown(labels: Labels) -> str:
-    """Return a name for people, what cannot be printed escaped as in zone files."""
+def _format_name(labels: Labels) -> str:
+    """Format a name for display, escaping unprintable bytes as in zone files."""
     if all(label.isascii() and label.isprintable() and "." not in label for label in labels):
         return text_of(labels)
     return dns.name.Name([label.encode("latin-1") for label in labels] + [b""]).to_text()

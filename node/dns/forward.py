@@ -1,15 +1,14 @@
-"""Asks the machine's name servers for names outside of the cluster.
+"""Forwards DNS queries for names outside the cluster to the host's name servers.
 
-- Equal questions are asked once, however many clients wait. That also bounds a loop: a query that
-  comes back to us waits for itself and ends with the deadline.
-- The servers are asked in the order of the machine's resolv.conf, the next one when one fails or
-  has not answered within `STEP_S`; the earlier ones may still answer. One that did not answer is
-  asked last for a while.
-- Each question has a socket, and so a port, of its own, and a random id; an answer that does not
-  match them is dropped. A truncated answer is asked for again over TCP.
-- A server that forwards to this node is detected by a question that only we know (`is_probe`), and
-  not asked.
-- When all fail, an answer that expired lately is used, else the client gets SERVFAIL.
+- Identical questions are sent once, however many clients wait. That also bounds a forwarding
+  loop: a query that returns to us waits for itself and times out.
+- Servers are tried in resolv.conf order. The next one is queried when one fails or has not
+  responded within `STEP_S`; earlier ones may still respond. An unresponsive server is tried last
+  for a while.
+- Each question has its own socket, and so its own port, and a random id; responses that do not
+  match are dropped. A truncated response is retried over TCP.
+- A server that forwards to this node is detected by a random probe name (`is_probe`) and skipped.
+- If all servers fail, a recently expired response is served; otherwise SERVFAIL.
 """
 
 from __future__ import annotations
@@ -46,14 +45,14 @@ from dray.node.dns.tcp_framing import receive_message, send_message
 __all__ = ["STEP_S", "Forwarder", "Waiter", "is_probe"]
 
 STEP_S: Final = 0.4  # after which the next server is asked as well
-STALE_DEADLINE_S: Final = 1.0  # when there is an answer that has run out
+STALE_DEADLINE_S: Final = 1.0  # timeout when a stale response is available
 STALE_TTL_S: Final = 1
 TRIES_MAX: Final = 6  # of one question, over all servers
-FORGERIES_MAX: Final = 16  # wrong answers that one try reads
+FORGERIES_MAX: Final = 16  # mismatched responses read per attempt
 QUESTIONS_MAX: Final = 512  # asked at once
 CLIENT_WAITS_MAX: Final = 256  # of one client at once: a crawler asks for A and AAAA together
 QUESTION_WAITS_MAX: Final = 256  # clients that wait for one question
-SILENT_S: Final = 10.0  # for which a server that did not answer is asked last
+SILENT_S: Final = 10.0  # how long an unresponsive server is tried last
 RECEIVED_BYTES_MAX: Final = 65_535
 _PROBE_LABEL: Final = "_loop"
 _TXT: Final = 16
@@ -78,7 +77,7 @@ class Waiter:
 
 @dataclass(slots=True)
 class _Server:
-    """What is known of a name server.
+    """The state of an upstream server.
 
     Attributes:
         address: Where it is.
@@ -101,19 +100,19 @@ class _Counts:
 
 @dataclass(slots=True)
 class _Waiting:
-    """Who waits, by question and by client."""
+    """The pending queries, by question and by client."""
 
     by_question: dict[Question, list[Waiter]] = field(default_factory=dict)
     by_client: Counter[str] = field(default_factory=Counter)
 
 
 def is_probe(labels: Labels) -> bool:
-    """Return whether a name is one that only a forwarder asks, to see whether it comes back."""
+    """Return whether a name is one of the forwarder's loop detection probes."""
     return len(labels) == len(ZONE_LABELS) + 2 and labels[1:] == (_PROBE_LABEL, *ZONE_LABELS)
 
 
 class Forwarder:
-    """Asks the upstream servers. Lives on one event loop; its tasks are those of a group."""
+    """Queries the upstream servers. Runs on one event loop, with its tasks in a task group."""
 
     def __init__(
         self,
@@ -136,7 +135,7 @@ class Forwarder:
         self._rng = rng
         self._servers: list[_Server] = []
         self._waiting = _Waiting()
-        self._kept = KeptAnswers()
+        self._cache = KeptAnswers()
         self._turns = itertools.count()
         self._probes: dict[str, _Server] = {}
         self.counts = _Counts()
@@ -147,8 +146,8 @@ class Forwarder:
         """Set the servers to ask, in order, and find out which of them forward to this node."""
         if [server.address for server in self._servers] != list(servers):
             self._servers = [_Server(address) for address in servers]
-            self._kept.clear()
-        self._probes = {f"{self._rng.getrandbits(64):016x}": each for each in self._servers}
+            self._cache.clear()
+        self._probes = {f"{self._rng.getrandbits(64):016x}": upstream for upstream in self._servers}
         for token, server in self._probes.items():
             labels = (token, _PROBE_LABEL, *ZONE_LABELS)
             self._group.create_task(self._ask_server(server, Question(labels, _TXT)))
@@ -171,21 +170,21 @@ class Forwarder:
 
     @property
     def is_waited_for(self) -> bool:
-        """Whether anybody waits for an answer."""
+        """Whether any query is pending."""
         return bool(self._waiting.by_question)
 
     def kept(self, query: Query, size_bytes_max: int) -> bytes | None:
-        """Return the answer to a query if it is known, else None."""
-        found = self._kept.get(question_of(query), self._clock.monotonic_s())
-        if found is None:
+        """Return the cached response to a query, or None."""
+        cached = self._cache.get(question_of(query), self._clock.monotonic_s())
+        if cached is None:
             return None
-        return answer_with(found[0], query, found[1], size_bytes_max, next(self._turns))
+        return answer_with(cached[0], query, cached[1], size_bytes_max, next(self._turns))
 
     def submit(self, waiter: Waiter) -> None:
-        """Ask for an answer; it is sent when it is there, or that there is none, once."""
+        """Forward a query; `waiter.reply` is called once, with the response or SERVFAIL."""
         question = question_of(waiter.query)
         waiters = self._waiting.by_question.get(question)
-        if any(_is_repeated(waiter, other) for other in waiters or ()):
+        if any(_is_retransmission(waiter, other) for other in waiters or ()):
             return
         is_full = (
             len(self._waiting.by_question) >= QUESTIONS_MAX
@@ -204,18 +203,18 @@ class Forwarder:
         self._group.create_task(self._answer(question))
 
     async def look_up(self, question: Question) -> tuple[Kept | None, bool]:
-        """Return the answer to a question, or None; and whether it was known already."""
+        """Return the response to a question, or None; and whether it came from the cache."""
         now_s = self._clock.monotonic_s()
-        found = self._kept.get(question, now_s)
-        if found is not None:
-            return found[0], True
-        stale = self._kept.stale(question, now_s)
+        cached = self._cache.get(question, now_s)
+        if cached is not None:
+            return cached[0], True
+        stale = self._cache.stale(question, now_s)
         self.counts.asked += 1
         kept = await self._ask(
             question, STALE_DEADLINE_S if stale is not None else self._deadline_s
         )
         if kept is not None:
-            self._kept.put(question, kept, self._clock.monotonic_s())
+            self._cache.put(question, kept, self._clock.monotonic_s())
         if kept is None or kept.is_failure:
             self.counts.failed += 1
             kept = kept if stale is None else dataclasses.replace(stale, ttl_s=STALE_TTL_S)
@@ -239,9 +238,9 @@ class Forwarder:
                 waiter.reply(answer_with(kept, waiter.query, kept.ttl_s, size, turn))
 
     async def _ask(self, question: Question, deadline_s: float) -> Kept | None:
-        """Return the first good answer; else a server's failure; None: nobody answered."""
+        """Return the first successful response, else an error response, else None."""
         ends_at_s = self._clock.monotonic_s() + deadline_s
-        tries = self._tries()
+        tries = self._iter_attempts()
         running: set[asyncio.Task[Kept | None]] = set()
         failed: Kept | None = None
         try:
@@ -266,7 +265,7 @@ class Forwarder:
                 task.cancel()
             await asyncio.gather(*running, return_exceptions=True)
 
-    def _tries(self) -> Iterator[_Server]:
+    def _iter_attempts(self) -> Iterator[_Server]:
         """Yield the servers to ask, in order; those that did not answer lately come last."""
         now_s = self._clock.monotonic_s()
         servers = [server for server in self._servers if not server.is_loop]
@@ -281,26 +280,26 @@ class Forwarder:
         data = question_bytes(question, ident)
         try:
             async with asyncio.timeout(self._deadline_s):
-                found = await self._over_udp(server.address, question, ident, data)
-                if found is Rejected.TRUNCATED:
-                    found = await self._over_tcp(server.address, question, ident, data)
+                response = await self._query_udp(server.address, question, ident, data)
+                if response is Rejected.TRUNCATED:
+                    response = await self._query_tcp(server.address, question, ident, data)
         except TimeoutError:
-            found = None
+            response = None
         except asyncio.CancelledError:
-            # Another was quicker, or the time is over: it is slow if it had its time.
+            # Another server won, or time ran out. Demote this one only if it had enough time.
             now_s = self._clock.monotonic_s()
             if now_s - start_s >= STEP_S:
                 server.silent_until_s = now_s + SILENT_S
             raise
         except OSError:
-            found = None
-        if isinstance(found, Kept):
+            response = None
+        if isinstance(response, Kept):
             server.silent_until_s = 0.0
-            return found
+            return response
         server.silent_until_s = self._clock.monotonic_s() + SILENT_S
         return None
 
-    async def _over_udp(
+    async def _query_udp(
         self, address: HostPort, question: Question, ident: int, data: bytes
     ) -> Kept | Rejected:
         loop = asyncio.get_running_loop()
@@ -309,13 +308,13 @@ class Forwarder:
             await loop.sock_sendall(bound, data)
             for _ in range(FORGERIES_MAX):
                 answer = await loop.sock_recv(bound, RECEIVED_BYTES_MAX)
-                found = accept(question, ident, answer, str(address.host))
-                if found is not Rejected.NOT_THE_ANSWER:
-                    return found
+                response = accept(question, ident, answer, str(address.host))
+                if response is not Rejected.NOT_THE_ANSWER:
+                    return response
                 self.counts.forged += 1
         return Rejected.NOT_THE_ANSWER
 
-    async def _over_tcp(
+    async def _query_tcp(
         self, address: HostPort, question: Question, ident: int, data: bytes
     ) -> Kept | Rejected:
         loop = asyncio.get_running_loop()
@@ -326,8 +325,8 @@ class Forwarder:
             return accept(question, ident, answer, address.host)
 
 
-def _is_repeated(waiter: Waiter, other: Waiter) -> bool:
-    """Return whether a client asks the same again because it has no answer yet."""
+def _is_retransmission(waiter: Waiter, other: Waiter) -> bool:
+    """Return whether a query is a client's retransmission of a pending one."""
     same = (other.client, other.query.ident, other.size_bytes_max)
     return same == (waiter.client, waiter.query.ident, waiter.size_bytes_max)
 
@@ -335,5 +334,5 @@ def _is_repeated(waiter: Waiter, other: Waiter) -> bool:
 @contextlib.contextmanager
 def _socket(address: HostPort, kind: socket.SocketKind) -> Iterator[socket.socket]:
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-    with socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC) as made:
-        yield made
+    with socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC) as opened:
+        yield opened

@@ -1,7 +1,7 @@
-"""Messages between the daemon and the name server's process: pickled values behind their length.
+"""Frames the messages between the daemon and the DNS server process as length-prefixed pickles.
 
-They travel over a pair of sockets that only these two have, and both run one version: the daemon
-starts the process. (What may meet another version goes through `handover`, as JSON.)
+They travel over a private socket pair, and both ends run the same version because the daemon starts
+the process. Data that may cross versions goes through `handover`, as JSON.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _LENGTH: Final = struct.Struct("!I")
 
 
 class Kind(enum.StrEnum):
-    """What a message is about."""
+    """The type of a message."""
 
     CONFIG = "config"
     """To the server, first: its configuration, and the path of resolv.conf."""
@@ -47,14 +47,14 @@ class Kind(enum.StrEnum):
     """From the server: the number, and the explanation or the error."""
 
 
-def _as_call(kind: type) -> Callable[[Any], tuple[type, tuple[object, ...]]]:
-    """Return what makes pickle write values of a dataclass as calls of it with their fields."""
+def _make_reducer(kind: type) -> Callable[[Any], tuple[type, tuple[object, ...]]]:
+    """Return a pickle reducer that encodes a dataclass as a constructor call."""
     fields_of = operator.attrgetter(*(field.name for field in dataclasses.fields(kind)))
     return lambda value: (kind, fields_of(value))
 
 
-_CALLS: Final[dict[type, Callable[[Any], tuple[type, tuple[object, ...]]]]] = {
-    kind: _as_call(kind) for kind in (EndpointView, Endpoint, SlotKey, Epoch)
+_REDUCERS: Final[dict[type, Callable[[Any], tuple[type, tuple[object, ...]]]]] = {
+    kind: _make_reducer(kind) for kind in (EndpointView, Endpoint, SlotKey, Epoch)
 }
 """Most messages are made of these; so they take a quarter of the time."""
 
@@ -63,7 +63,7 @@ def frame(kind: Kind, *arguments: object) -> bytes:
     """Return a message as it is sent."""
     written = io.BytesIO()
     pickler = pickle.Pickler(written, pickle.HIGHEST_PROTOCOL)
-    pickler.dispatch_table = _CALLS
+    pickler.dispatch_table = _REDUCERS
     pickler.dump((kind, *arguments))
     data = written.getvalue()
     assert len(data) <= FRAME_BYTES_MAX, f"a message of {len(data)} bytes"

@@ -1,12 +1,12 @@
-"""Hands the sockets of a name server that outlived its daemon to the next daemon's server.
+"""Hands the DNS sockets over to the next daemon's server, so DNS survives a daemon restart.
 
-The server listens on a socket in a folder that only root can enter, its *place*. A server that
-starts to answer takes the place, by a rename, and the one that no longer has it ends (`child`): so
-there is one server, whichever process was killed in between. A daemon that starts finds the last
-one's server there and gets its sockets, with what that server knows: the old one answers until the
-new one knows as much.
+The server listens on a handover socket (`Place`) in a root-only directory. A server that starts
+serving claims that path by a rename, and the one that lost it exits (`child`). So exactly one
+server remains, whichever process was killed in between. A starting daemon connects there and
+receives the old server's sockets and a summary of its data. The old server keeps serving until the
+new one has caught up.
 
-The two may be of different versions: the data begins with a line of JSON, to which fields are only
+The two may be different versions: the data starts with a line of JSON, to which fields are only
 ever added.
 """
 
@@ -37,7 +37,7 @@ __all__ = [
     "hand_over",
 ]
 
-ANSWER_S: Final = 5.0  # for a server that answers names in microseconds
+ANSWER_S: Final = 5.0  # generous: the server answers queries in microseconds
 DESCRIPTORS_MAX: Final = 250  # that Linux sends at once (SCM_MAX_FD is 253)
 KNOWN_BYTES_MAX: Final = 64 * 2**20
 _CREDENTIALS: Final = struct.Struct("3i")  # process, user, group
@@ -45,12 +45,12 @@ _CREDENTIALS: Final = struct.Struct("3i")  # process, user, group
 
 @dataclass(frozen=True, slots=True)
 class Staying:
-    """What a name server needs to go on without its daemon.
+    """The paths that a DNS server needs to keep running without its daemon.
 
     Attributes:
-        place: Where the next daemon finds it: a socket, in a folder that is made if need be.
-        clients: A folder that has entries while there is anybody who can ask, such as the ports of
-            a bridge. Without any the server ends, once its daemon is gone.
+        place: The handover socket; its directory is created if necessary.
+        clients: A directory that has entries while there are clients, such as the ports of a
+            bridge. An orphaned server exits when it is empty.
     """
 
     place: Path
@@ -59,13 +59,13 @@ class Staying:
 
 @dataclass(frozen=True, slots=True)
 class Predecessor:
-    """A server that answers without its daemon.
+    """A previous daemon's DNS server that is still serving.
 
     Attributes:
         bound: Its sockets.
-        services: For which it knows endpoints.
-        clients: Addresses that it was told of.
-        connection: Close it when the next server answers.
+        services: The services for which it has endpoints.
+        clients: The client addresses that it knows.
+        connection: Close this when the new server is serving.
     """
 
     bound: BoundSockets
@@ -74,7 +74,7 @@ class Predecessor:
     connection: socket.socket
 
     def close(self) -> None:
-        """Tell it to check whether it still has its place."""
+        """Make the old server check whether it still owns the handover socket."""
         self.connection.close()
 
 
@@ -82,42 +82,42 @@ class Predecessor:
 
 
 class Place:
-    """A server's own place."""
+    """The Unix socket at which the next daemon finds this server."""
 
     def __init__(self, path: Path) -> None:
-        """Remember the path; `take` takes the place."""
+        """Remember the path; `take` claims it."""
         self._path = path
         self._inode = 0
         self.listener: socket.socket | None = None
 
     def take(self) -> None:
-        """Take the place from whichever server has it.
+        """Claim the path from the server that currently owns it.
 
         Raises:
-            OSError: The folder cannot be made or written to.
+            OSError: The directory cannot be created or written to.
         """
         self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        own = self._path.with_name(f"{self._path.name}.{os.getpid()}")
+        temporary = self._path.with_name(f"{self._path.name}.{os.getpid()}")
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-        own.unlink(missing_ok=True)
-        with _short(own) as short:
+        temporary.unlink(missing_ok=True)
+        with _short_socket_path(temporary) as short:
             listener.bind(short)
-        own.chmod(0o600)
+        temporary.chmod(0o600)
         listener.listen()
-        self._inode = own.stat().st_ino
-        own.replace(self._path)
+        self._inode = temporary.stat().st_ino
+        temporary.replace(self._path)
         if self.listener is not None:
             self.listener.close()
         self.listener = listener
 
     def has_successor(self) -> bool:
-        """Return whether another server has taken the place."""
+        """Return whether another server has claimed the path."""
         with contextlib.suppress(FileNotFoundError):
             return self._path.stat().st_ino != self._inode
         return False
 
     def leave(self) -> None:
-        """Remove the place, unless a successor has it."""
+        """Remove the socket, unless a successor owns the path."""
         if self.listener is not None:
             self.listener.close()
             if not self.has_successor():
@@ -130,13 +130,13 @@ def hand_over(
     services: Iterable[ServiceKey],
     clients: Iterable[str],
 ) -> None:
-    """Send a server's sockets, and what it knows, to the next daemon. Blocks for milliseconds."""
+    """Send the sockets and a data summary to the next daemon. Blocks for milliseconds."""
     connection.settimeout(ANSWER_S)
-    udp, tcp = ([each.fileno() for each in some] for some in (bound.udp, bound.tcp))
+    udp, tcp = ([sock.fileno() for sock in sockets] for sockets in (bound.udp, bound.tcp))
     known = {
         "udp": len(udp),
         "tcp": len(tcp),
-        "services": [[each.project, each.service] for each in services],
+        "services": [[service.project, service.service] for service in services],
         "clients": list(clients),
     }
     sent = array.array("i", (*udp, *tcp)).tobytes()
@@ -155,32 +155,32 @@ def find_predecessor(path: Path) -> Predecessor | None:
     """
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     connection.settimeout(ANSWER_S)
-    found: Predecessor | None = None
+    predecessor: Predecessor | None = None
     try:
-        with _short(path) as short:
+        with _short_socket_path(path) as short:
             connection.connect(short)
-        found = _received(connection)
+        predecessor = _receive_handover(connection)
     except (TimeoutError, ValueError):
-        _end(connection)
+        _kill_peer(connection)
     except OSError:
         pass  # no server listens there
     finally:
-        if found is None:
+        if predecessor is None:
             connection.close()
-    return found
+    return predecessor
 
 
 def end_predecessor(path: Path) -> None:
-    """End the server that answers without its daemon, if there is one. Blocks."""
-    found = find_predecessor(path)
-    if found is not None:
-        for each in (*found.bound.udp, *found.bound.tcp):
-            each.close()
-        _end(found.connection)
-        found.close()
+    """Kill the orphaned server, if there is one. Blocks."""
+    predecessor = find_predecessor(path)
+    if predecessor is not None:
+        for sock in (*predecessor.bound.udp, *predecessor.bound.tcp):
+            sock.close()
+        _kill_peer(predecessor.connection)
+        predecessor.close()
 
 
-def _received(connection: socket.socket) -> Predecessor | None:
+def _receive_handover(connection: socket.socket) -> Predecessor | None:
     data, descriptors, _, _ = socket.recv_fds(
         connection, 1, DESCRIPTORS_MAX, socket.MSG_CMSG_CLOEXEC
     )
@@ -191,16 +191,16 @@ def _received(connection: socket.socket) -> Predecessor | None:
         with connection.makefile("rb") as file:
             known: dict[str, Any] = json.loads(file.readline(KNOWN_BYTES_MAX))
         count = known["udp"]
-        services = frozenset(ServiceKey(*each) for each in known["services"])
+        services = frozenset(ServiceKey(*pair) for pair in known["services"])
     except (OSError, ValueError):
-        for each in sockets:
-            each.close()
+        for sock in sockets:
+            sock.close()
         raise
     bound = BoundSockets(sockets[:count], sockets[count:])
     return Predecessor(bound, services, frozenset(known["clients"]), connection)
 
 
-def _end(connection: socket.socket) -> None:
+def _kill_peer(connection: socket.socket) -> None:
     """Kill the process that listens at the other end, and wait until it is gone."""
     option = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     process_id, _, _ = _CREDENTIALS.unpack(option)
@@ -213,10 +213,10 @@ def _end(connection: socket.socket) -> None:
 
 
 @contextlib.contextmanager
-def _short(path: Path) -> Iterator[str]:
-    """Give a name of a path that fits into a socket's address, 107 bytes, however long it is."""
-    folder = os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+def _short_socket_path(path: Path) -> Iterator[str]:
+    """Yield an alias of a path that fits the 107-byte limit of a Unix socket address."""
+    directory = os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        yield f"/proc/self/fd/{folder}/{path.name}"
+        yield f"/proc/self/fd/{directory}/{path.name}"
     finally:
-        os.close(folder)
+        os.close(directory)

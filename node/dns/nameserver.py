@@ -1,12 +1,12 @@
-"""Answers DNS queries over UDP and TCP: the sockets around the pure parts.
+"""Serves DNS queries over UDP and TCP, using the pure logic in `core`.
 
-Nearly every query takes the path of `_drain`: receive, look up, send. What others need (parsing,
-the zone, the upstream servers) is bounded for each client, so that one client's flood slows down
-only itself. All of it runs on one event loop; `child` gives it a process.
+Almost every query takes the fast path in `_drain`: receive, look up in the cache, send. Cache
+misses (parsing, zone lookup, forwarding) are rate-limited per client, so a flood slows down only
+its sender. Everything runs on one event loop, in the process that `child` runs.
 
-The source address says who asks: a container of the node (from `set_clients`, or from what the node
-publishes) or the machine itself. An address of the node's subnet that is not known yet sees nothing
-of the cluster and is told to ask again (SERVFAIL). All others are refused.
+The source address identifies the client: a container on this node (from `set_clients` or the node's
+published endpoints), or the host. An unknown address in the node's subnet gets SERVFAIL for cluster
+names, so that it retries. All other addresses are refused.
 """
 
 from __future__ import annotations
@@ -45,19 +45,19 @@ from dray.node.dns.tcp_framing import receive_message, send_message
 
 __all__ = ["DnsServer", "ServerConfig", "ServerCounts", "pause"]
 
-TICK_S: Final = 1.0  # how long brief answers are kept
+TICK_S: Final = 1.0  # lifetime of short-lived cached responses
 TCP_CONNECTIONS_MAX: Final = 256
 TCP_CONNECTIONS_PER_CLIENT_MAX: Final = 16
 TCP_IDLE_S: Final = 10.0
 TCP_REPLY_S: Final = 10.0
-FINISH_S: Final = 5.0  # for what was asked before the end: a little longer than upstreams have
+FINISH_S: Final = 5.0  # to drain pending queries; a little above the upstream timeout
 LOOK_AGAIN_S: Final = 0.02
-ACCEPT_PAUSE_S: Final = 0.1  # after the machine had no descriptor left
-SINGLY_MAX: Final = 3  # datagrams answered one by one before the others are taken together
+ACCEPT_PAUSE_S: Final = 0.1  # after running out of file descriptors
+SINGLY_MAX: Final = 3  # datagrams answered one at a time before switching to batches
 CLIENTS_MAX: Final = 4_096  # addresses of the node's containers
-AHEAD_MAX: Final = 256  # answers that wait to be made ahead, each some 0.1 ms of work
+AHEAD_MAX: Final = 256  # queued prefetches, about 0.1 ms of work each
 NOBODY: Final = Asker("", frozenset())
-"""The asker at an address of the node's subnet that no known task has: it sees nothing."""
+"""The identity of an unknown address in the node's subnet: it sees no cluster names."""
 
 
 class DnsServer:
@@ -89,20 +89,20 @@ class DnsServer:
         self._cache = AnswerCache()
         self._rates = ClientRates(rate_per_s=config.rates[0], burst=config.rates[1])
         self._ranges = [ipaddress.ip_network(text) for text in config.client_ranges if text]
-        self._told: dict[str, Asker] = {}
-        self._askers: dict[str, Asker] = {}
+        self._configured_clients: dict[str, Asker] = {}
+        self._clients: dict[str, Asker] = {}
         self._tables: dict[str, Ready] = {}
         self._packed_tables: dict[bytes, Ready] = {}
         self._batch = Batch.make()
-        self._is_crowded = False  # the last look at a socket found as many as `Batch` is for
+        self._is_batching = False  # the last read found enough datagrams for a batch
         self._sockets = BoundSockets()
         self._connections: Counter[str] = Counter()
         self._accepting: list[asyncio.Task[None]] = []
-        self._ahead: deque[tuple[Asker, bytes]] = deque(maxlen=AHEAD_MAX)
+        self._prefetch_queue: deque[tuple[Asker, bytes]] = deque(maxlen=AHEAD_MAX)
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._know_clients()
+        self._refresh_clients()
 
-    # ---- what it is told
+    # ---- updates
 
     def update(self, view: FactView) -> None:
         """Answer from a newer view from now on."""
@@ -113,44 +113,45 @@ class DnsServer:
         change = self.zone.take(view, services)
         asked = self._cache.forget(change.keys)
         if change.are_clients_changed:
-            self._know_clients()
+            self._refresh_clients()
         if asked and self._loop is not None:
-            if not self._ahead:
-                self._after_queries(self._loop)
-            self._ahead.extend(asked)
+            if not self._prefetch_queue:
+                self._schedule_prefetch(self._loop)
+            self._prefetch_queue.extend(asked)
 
-    def _after_queries(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Make the next answer ahead once all waiting queries were answered; see `pause`."""
+    def _schedule_prefetch(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Schedule the next prefetch after the waiting queries; see `pause`."""
         loop.call_soon(loop.call_soon, self._answer_ahead)
 
     def _answer_ahead(self) -> None:
-        """Make one dropped answer again, before it is asked for; queries are answered in between.
+        """Rebuild one invalidated response, so that the next query for it does not wait.
 
-        Else the first query after a change waits until it is made. Answers that were not used since
-        they were last made ahead are left out.
+        Queries are answered between prefetches. Responses that were not requested since their last
+        prefetch are skipped.
         """
-        if not self._ahead or self._loop is None:
+        if not self._prefetch_queue or self._loop is None:
             return
-        asker, query = self._ahead.popleft()
+        asker, query = self._prefetch_queue.popleft()
         parsed = parse_query(bytes(2) + query)
         if isinstance(parsed, Query) and self._cache.lacks(asker, query):
-            found = resolve(parsed, self.zone, asker, self.rng, limit_bytes(parsed))
-            if isinstance(found, Answer) and not found.is_brief:
-                self._cache.put(asker, query, found, is_ahead=True)
-        if self._ahead:
-            self._after_queries(self._loop)
+            response = resolve(parsed, self.zone, asker, self.rng, limit_bytes(parsed))
+            if isinstance(response, Answer) and not response.is_brief:
+                self._cache.put(asker, query, response, is_ahead=True)
+        if self._prefetch_queue:
+            self._schedule_prefetch(self._loop)
 
     def set_clients(self, clients: Mapping[str, Asker]) -> None:
-        """Set who asks from which address, beside what the node publishes; at most `CLIENTS_MAX`.
+        """Set the client identity of each address; at most `CLIENTS_MAX`.
 
-        It wins over what is published: it is there before a container starts, and has its links.
+        These override published endpoints: they are known before a container starts, and include
+        its links.
         """
         assert len(clients) <= CLIENTS_MAX, f"more than {CLIENTS_MAX} clients"
-        self._told = dict(clients)
-        self._know_clients()
+        self._configured_clients = dict(clients)
+        self._refresh_clients()
 
     def set_upstreams(self, servers: tuple[HostPort, ...]) -> None:
-        """Set whom to ask for names that are not the cluster's; while it runs."""
+        """Set the upstream servers. Has no effect unless the server is running."""
         if self.forwarder is not None:
             self.forwarder.set_servers(servers)
 
@@ -179,11 +180,13 @@ class DnsServer:
             deadline_s = self._config.upstream_deadline_s
             async with asyncio.TaskGroup() as group:
                 self.forwarder = Forwarder(group, self._clock, self._id_rng, deadline_s)
-                for each in self._sockets.udp:
-                    is_batched = self._batch is not None and each.family == socket.AF_INET
-                    loop.add_reader(each, self._drain if is_batched else self._drain_singly, each)
+                for udp_socket in self._sockets.udp:
+                    is_batched = self._batch is not None and udp_socket.family == socket.AF_INET
+                    loop.add_reader(
+                        udp_socket, self._drain if is_batched else self._drain_singly, udp_socket
+                    )
                 accepting = [self._accept(listener, group) for listener in self._sockets.tcp]
-                self._accepting = [group.create_task(each) for each in accepting]
+                self._accepting = [group.create_task(coroutine) for coroutine in accepting]
                 on_ready()
                 while True:
                     await sleep_in_step(self._clock, TICK_S)
@@ -191,9 +194,9 @@ class DnsServer:
                     self.zone.refresh_nodes()
         finally:
             self.forwarder = self._loop = None
-            self._ahead.clear()
-            for each in self._sockets.udp:
-                loop.remove_reader(each)
+            self._prefetch_queue.clear()
+            for udp_socket in self._sockets.udp:
+                loop.remove_reader(udp_socket)
             self._sockets.close()
             self._sockets = BoundSockets()
 
@@ -212,15 +215,15 @@ class DnsServer:
                 while self._connections or (self.forwarder and self.forwarder.is_waited_for):
                     await self._clock.sleep(LOOK_AGAIN_S)
 
-    def _know_clients(self) -> None:
+    def _refresh_clients(self) -> None:
         """Update which client is at which address; drop the answers of clients that are gone."""
         machine = {address.host: NODE_ASKER for address in self._config.listen}
-        self._askers = {**machine, **self.zone.own_askers(), **self._told}
+        self._clients = {**machine, **self.zone.own_askers(), **self._configured_clients}
         # By identity: hundreds of containers, few askers, and hashing one is most of the work.
-        askers = {id(asker): asker for asker in self._askers.values()}
+        askers = {id(asker): asker for asker in self._clients.values()}
         self._cache.retain(askers.values())
-        ready = {which: self._cache.ready(asker) for which, asker in askers.items()}
-        self._tables = {address: ready[id(asker)] for address, asker in self._askers.items()}
+        ready = {identity: self._cache.ready(asker) for identity, asker in askers.items()}
+        self._tables = {address: ready[id(asker)] for address, asker in self._clients.items()}
         self._packed_tables = {
             socket.inet_aton(address): table
             for address, table in self._tables.items()
@@ -228,14 +231,14 @@ class DnsServer:
         }
 
     def asker_of(self, client: str) -> Asker | None:
-        """Return on whose behalf an address asks; None: it may not."""
-        asker = self._askers.get(client)
+        """Return the client identity of an address, or None if it may not query."""
+        asker = self._clients.get(client)
         if asker is not None:
             return asker
         address = ipaddress.ip_address(client.partition("%")[0])
         if address.is_loopback:
             return NODE_ASKER
-        return NOBODY if any(address in each for each in self._ranges) else None
+        return NOBODY if any(address in network for network in self._ranges) else None
 
     # ---- UDP
 
@@ -246,16 +249,16 @@ class DnsServer:
         """
         assert self._batch is not None, "it is asked before"
         drain, left = self._batch.drain, DATAGRAMS_MAX
-        if not self._is_crowded:
+        if not self._is_batching:
             left -= self._drain_singly(bound, SINGLY_MAX)
             if left > DATAGRAMS_MAX - SINGLY_MAX:
                 return
         while left > 0:
-            found = drain(bound, self._packed_tables, self._answer_udp, self.counts, left)
-            left -= found
-            if found <= 1:  # who asks one by one has not asked again yet
+            received = drain(bound, self._packed_tables, self._answer_udp, self.counts, left)
+            left -= received
+            if received <= 1:  # a sequential client has not sent its next query yet
                 break
-        self._is_crowded = DATAGRAMS_MAX - left >= SINGLY_MAX
+        self._is_batching = DATAGRAMS_MAX - left >= SINGLY_MAX
 
     def _drain_singly(self, bound: socket.socket, most: int = DATAGRAMS_MAX) -> int:
         """Answer up to `most` datagrams, each by two calls of the kernel; return how many."""
@@ -282,7 +285,7 @@ class DnsServer:
         return received
 
     def _answer_udp(self, bound: socket.socket, data: bytes, source: tuple[str, int]) -> None:
-        """Answer a datagram that no ready answer fits."""
+        """Answer a datagram that missed the cache."""
 
         def reply(answer: bytes) -> None:
             try:
@@ -290,12 +293,12 @@ class DnsServer:
             except OSError:
                 self.counts.unsent += 1
 
-        found = self.resolve(data, source[0], None)
-        if isinstance(found, Waiter):
+        result = self.resolve(data, source[0], None)
+        if isinstance(result, Waiter):
             assert self.forwarder is not None, "sockets are read while it runs"
-            self.forwarder.submit(Waiter(found.client, found.query, found.size_bytes_max, reply))
-        elif found is not None:
-            reply(found)
+            self.forwarder.submit(Waiter(result.client, result.query, result.size_bytes_max, reply))
+        elif result is not None:
+            reply(result)
 
     # ---- TCP
 
@@ -335,9 +338,9 @@ class DnsServer:
                 del self._connections[client]
 
     async def _answer_tcp(self, data: bytes, client: str) -> bytes | None:
-        found = self.resolve(data, client, TCP_BYTES_MAX)
-        if not isinstance(found, Waiter):
-            return found
+        result = self.resolve(data, client, TCP_BYTES_MAX)
+        if not isinstance(result, Waiter):
+            return result
         assert self.forwarder is not None, "connections are served while it runs"
         answered: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
@@ -345,7 +348,7 @@ class DnsServer:
             if not answered.done():
                 answered.set_result(answer)
 
-        self.forwarder.submit(Waiter(client, found.query, found.size_bytes_max, reply))
+        self.forwarder.submit(Waiter(client, result.query, result.size_bytes_max, reply))
         return await answered
 
     # ---- both
@@ -353,7 +356,7 @@ class DnsServer:
     def resolve(
         self, data: bytes, client: str, size_bytes_max: int | None
     ) -> bytes | Waiter | None:
-        """Return the answer to a message, what has to wait for one, or None for no answer.
+        """Return the response to a message, a `Waiter` to forward, or None to send nothing.
 
         Args:
             data: The message.
@@ -374,32 +377,32 @@ class DnsServer:
             self.counts.limited += 1
             return None
         limit = size_bytes_max or limit_bytes(query)
-        found = resolve(query, self.zone, asker, self.rng, limit)
-        if isinstance(found, Forward):
+        result = resolve(query, self.zone, asker, self.rng, limit)
+        if isinstance(result, Forward):
             self.counts.forwarded += 1
             assert self.forwarder is not None, "queries are read while it runs"
             known = self.forwarder.kept(query, limit)
             if known is None:
                 return Waiter(client, query, limit, _no_reply)
-            found = Answer((known,), found.keys, is_brief=True, is_reusable=query.is_reusable)
+            result = Answer((known,), result.keys, is_brief=True, is_reusable=query.is_reusable)
         else:
             self.counts.resolved += 1
             if asker is NOBODY and below_zone(query.labels) is not None:
                 return refusal(query, RCode.SERVFAIL, limit).variants[0]
         if size_bytes_max is None and client in self._tables:
-            self._cache.put(asker, data[2:], found)
-        return found.variants[0]
+            self._cache.put(asker, data[2:], result)
+        return result.variants[0]
 
 
 async def pause() -> None:
-    """Let the queries that have arrived be answered, before whoever awaits this goes on.
+    """Yield to the event loop so that waiting queries are answered first.
 
-    In a turn of the event loop, what was ready before comes before what the look at the sockets
-    found: after one turn only, two pieces of work run one after the other while a query waits.
+    In one loop iteration, callbacks that were already ready run before those of newly readable
+    sockets. After a single yield, two pieces of work would run back to back while a query waits.
     """
     await asyncio.sleep(0)
     await asyncio.sleep(0)
 
 
 def _no_reply(_: bytes) -> None:
-    """Stand in for the way back of a query, which who received it knows."""
+    """Do nothing: a placeholder until the transport supplies the real reply function."""

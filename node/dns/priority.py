@@ -1,9 +1,9 @@
-"""Lets the name server's process run before all others while it needs little processor time.
+"""Runs the DNS server process with real-time priority as long as its CPU usage is low.
 
-A query takes some microseconds, so on a busy machine nobody who waits for a name should wait for
-other processes: the process runs in a real-time class. When it needs much (a flood of queries) it
-becomes an ordinary process with a good niceness, until it has needed little for a while, so that a
-flood cannot stop the machine. `Urgency` decides (pure), `apply` carries it out.
+A query takes microseconds, so on a busy host it should not wait for other processes. Under high
+usage (a query flood) the process drops to normal scheduling with a negative nice value, until usage
+has been low for a while, so that a flood cannot starve the host. `Urgency` decides (pure), and
+`apply` sets the scheduling class.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from typing import Final
 
 __all__ = ["LOOK_S", "Urgency", "apply"]
 
-LOOK_S: Final = 0.2  # between two looks at what it has used
+LOOK_S: Final = 0.2  # between checks of the CPU usage
 SHARE_MAX: Final = (
     0.3  # of one processor, the most for the real-time class: 20,000 queries a second
 )
-CALM_S: Final = 3.0  # below that share, before the class is taken again
+CALM_S: Final = 3.0  # time below that share before returning to real-time
 NICENESS: Final = -10
 
 

@@ -1,8 +1,8 @@
-"""Starts the name server's process with its sockets, so that it ends when it should.
+"""Spawns the DNS server process and passes it its sockets.
 
-It is a child of the daemon, killed when the daemon stops it. One that is to outlive the daemon
-(`handover`) goes into the background by itself. Where systemd runs the daemon it also gets a scope
-of its own, since stopping a unit stops whatever else is in its control group.
+By default it is a child of the daemon, which kills it on stop. A server that must outlive the
+daemon (`handover`) daemonizes itself. Under systemd it also gets its own scope, because stopping a
+unit kills everything in its control group.
 """
 
 from __future__ import annotations
@@ -30,43 +30,43 @@ ABOUT: Final = "dray: names for containers, also while the node daemon restarts"
 async def server_process(
     bound: BoundSockets, staying: Staying | None
 ) -> AsyncIterator[tuple[asyncio.subprocess.Process | None, socket.socket]]:
-    """Give a server's process, None for one that stays, and this end of the connection to it.
+    """Yield the server process (None if it daemonizes) and our end of the control socket.
 
     Raises:
         Unavailable: It cannot be started.
     """
-    own, other = socket.socketpair()
-    with own, other:
-        own.setblocking(False)
-        given = {
+    daemon_end, server_end = socket.socketpair()
+    with daemon_end, server_end:
+        daemon_end.setblocking(False)
+        arguments = {
             "parent": os.getpid(),
-            "control": other.fileno(),
-            "udp": [each.fileno() for each in bound.udp],
-            "tcp": [each.fileno() for each in bound.tcp],
+            "control": server_end.fileno(),
+            "udp": [sock.fileno() for sock in bound.udp],
+            "tcp": [sock.fileno() for sock in bound.tcp],
             "staying": None if staying is None else [str(staying.place), str(staying.clients)],
         }
-        command = (sys.executable, "-P", "-m", "dray.node.dns.child", json.dumps(given))
-        passed = (other.fileno(), *given["udp"], *given["tcp"])  # type: ignore[misc]
+        command = (sys.executable, "-P", "-m", "dray.node.dns.child", json.dumps(arguments))
+        passed = (server_end.fileno(), *arguments["udp"], *arguments["tcp"])  # type: ignore[misc]
         if staying is not None:
-            await _start_staying(command, passed)
-            other.close()
-            yield None, own
+            await _start_detached(command, passed)
+            server_end.close()
+            yield None, daemon_end
             return
         process = await _start(command, passed)
-        other.close()
+        server_end.close()
         try:
-            yield process, own
+            yield process, daemon_end
         finally:
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
             await process.wait()
 
 
-async def _start_staying(command: tuple[str, ...], passed: tuple[int, ...]) -> None:
+async def _start_detached(command: tuple[str, ...], passed: tuple[int, ...]) -> None:
     """Start a server that goes into the background, and wait until it has."""
     outside = await asyncio.to_thread(outside_unit, command, "dray-names", ABOUT)
-    for each in dict.fromkeys((outside, command)):  # in the unit where systemd refuses
-        process = await _start(each, passed)
+    for candidate in dict.fromkeys((outside, command)):  # in the unit where systemd refuses
+        process = await _start(candidate, passed)
         if await process.wait() == 0:
             return
     raise Unavailable(f"the name server does not start: status {process.returncode}")

@@ -1,13 +1,13 @@
-"""Runs the name server's process for the node's agent, and tells it what to answer.
+"""Supervises the DNS server process for the node's agent, and feeds it service updates.
 
-The server is a process of its own (`child`), so that neither the agent nor gossip delays it. The
-sockets are bound here and stay bound while it is restarted: queries wait in them. What it has to
-know goes to it over a socket pair, service by service as views change; its counters and the answers
-of `explain` come back. `NodeDns.run` is one of the daemon's loops: when it is cancelled the server
-ends, unless it is to outlive the daemon (`handover`).
+The server is a separate process (`child`), so that neither the agent nor gossip delays it. The
+sockets are bound here and stay bound across its restarts, so queries queue in them. Updates go over
+a socket pair, one service at a time; counters and `explain` results come back. `NodeDns.run` is one
+of the daemon's loops. Cancelling it stops the server, unless the server is configured to outlive
+the daemon (`handover`).
 
-A server that outlived the last daemon answers until the new one knows as much, so that no name is
-missing while gossip and the agent of a daemon that has just started still learn.
+A server that outlived the previous daemon keeps serving until the new one has caught up, so no name
+is missing while a restarted daemon's gossip and agent are still loading.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ __all__ = ["NodeDns", "Staying"]
 
 RESOLV_CONF: Final = Path("/etc/resolv.conf")
 MEMBERS_EVERY_S: Final = 1.0  # how old the names of nodes may be
-FEED_SHARE_MAX: Final = 0.05  # of the time that is spent telling while gossip keeps changing
-FEED_PAUSE_MAX_S: Final = 0.25  # which a name is older then
+FEED_SHARE_MAX: Final = 0.05  # share of time spent sending updates while gossip keeps changing
+FEED_PAUSE_MAX_S: Final = 0.25  # the longest delay that this adds to an update
 SERVICES_AT_ONCE_MAX: Final = 16  # in one message: about 2 ms of the server's time
 CLIENTS_MAX: Final = 4_096  # addresses of the node's containers
 QUESTIONS_MAX: Final = 64  # explanations that are waited for
 READ_BYTES_MAX: Final = 2**20
-WELL_AFTER_S: Final = 10.0  # a server that ran this long is started again at once
-LEARN_MAX_S: Final = 10.0  # for what a predecessor knew; what is still missing then is gone
+WELL_AFTER_S: Final = 10.0  # after this much uptime the restart backoff is reset
+LEARN_MAX_S: Final = 10.0  # to catch up with a predecessor; data still missing is then dropped
 LEARN_LOOK_S: Final = 0.05
 PAUSE_S: Final = 0.1
 PAUSE_MAX_S: Final = 5.0
@@ -79,7 +79,7 @@ class NodeDns:
         self._log = log
         self._resolv_conf = resolv_conf
         self._staying = staying
-        self._before: Predecessor | None = None
+        self._predecessor: Predecessor | None = None
         self._clients: dict[str, Asker] = {}
         self._faults: dict[str, Fault] = {}
         self._counts = ServerCounts()
@@ -108,7 +108,7 @@ class NodeDns:
             self._to_server.write(frame(Kind.CLIENTS, self._clients))
 
     async def explain(self, query: DnsQuery) -> DnsAnswer:
-        """Return what the server answers to a query, and why.
+        """Return the server's response to a query, and the reasons for it.
 
         Raises:
             FailedPrecondition: It does not run.
@@ -131,11 +131,11 @@ class NodeDns:
             self._questions.pop(number, None)
 
     def problems(self) -> tuple[Fault, ...]:
-        """Return what is wrong with names that are not the cluster's."""
+        """Return the faults that the server reported, such as unusable upstream servers."""
         return tuple(self._faults.values())
 
     def counts(self) -> ServerCounts:
-        """Return what the server has done since it started last, as of a second ago."""
+        """Return the server's counters since its last start; at most a second old."""
         return self._counts
 
     def addresses(self) -> tuple[HostPort, ...]:
@@ -155,40 +155,42 @@ class NodeDns:
             while True:
                 began_s = self._clock.monotonic_s()
                 status = await self._run_one(bound)
-                is_well = self._clock.monotonic_s() - began_s >= WELL_AFTER_S
-                pause_s = PAUSE_S if is_well else min(2 * pause_s, PAUSE_MAX_S)
+                was_stable = self._clock.monotonic_s() - began_s >= WELL_AFTER_S
+                pause_s = PAUSE_S if was_stable else min(2 * pause_s, PAUSE_MAX_S)
                 self._log.warning("name server has ended", status=status)
                 await self._clock.sleep(pause_s)
         finally:
-            self._leave_predecessor()
+            self._release_predecessor()
             bound.close()
             self._bound = None
 
     async def _sockets(self) -> BoundSockets:
-        """Return the sockets of a server that stayed, if there is one, else new ones."""
+        """Return the sockets of the previous daemon's server if it still runs, else new ones."""
         listen = self._config.listen
         if self._staying is not None:
             before = await asyncio.to_thread(find_predecessor, self._staying.place)
             if before is not None and {*listen} == {*before.bound.addresses()}:
                 self._log.info("the last daemon's name server goes on until there is a new one")
-                self._before = before
+                self._predecessor = before
                 return before.bound
             if before is not None:
                 before.bound.close()
                 before.close()
         return bind_all(listen, self._config.sockets_per_address)
 
-    def _leave_predecessor(self) -> None:
-        if self._before is not None:
-            self._before.close()
-            self._before = None
+    def _release_predecessor(self) -> None:
+        if self._predecessor is not None:
+            self._predecessor.close()
+            self._predecessor = None
 
     # ---- one process
 
     async def _run_one(self, bound: BoundSockets) -> int | None:
         """Run a server's process to its end; return its status, where it is known."""
-        async with server_process(bound, self._staying) as (process, own):
-            reader, writer = await asyncio.open_unix_connection(sock=own, limit=READ_BYTES_MAX)
+        async with server_process(bound, self._staying) as (process, control_socket):
+            reader, writer = await asyncio.open_unix_connection(
+                sock=control_socket, limit=READ_BYTES_MAX
+            )
             tasks = [
                 asyncio.create_task(self._feed(writer), name="dns views"),
                 asyncio.create_task(self._listen(reader), name="dns server"),
@@ -198,7 +200,7 @@ class NodeDns:
                 await asyncio.wait({*ended, *tasks}, return_when=asyncio.FIRST_COMPLETED)
             finally:
                 self._forget_server()
-                writer.close()  # it ends by that, or goes on alone
+                writer.close()  # it then exits, or continues as an orphan
                 for task in (*ended, *tasks):
                     task.cancel()
                 await asyncio.wait({*ended, *tasks})
@@ -209,17 +211,17 @@ class NodeDns:
     def _forget_server(self) -> None:
         self._to_server = self.process_id = None
         self._is_ready = False
-        for each in self._questions.values():
-            if not each.done():
-                each.set_exception(Unavailable("the node's name server has stopped: try again"))
+        for pending in self._questions.values():
+            if not pending.done():
+                pending.set_exception(Unavailable("the node's name server has stopped: try again"))
 
     # ---- to the server
 
     async def _feed(self, writer: asyncio.StreamWriter) -> None:
-        """Tell a new server all there is, then what changes."""
+        """Send the full state to a new server, then the changes."""
         writer.write(frame(Kind.CONFIG, self._config, self._resolv_conf))
-        if self._before is not None:
-            await self._learn(self._before)
+        if self._predecessor is not None:
+            await self._wait_until_caught_up(self._predecessor)
         view = self._source.view()
         members = members_of(view)
         writer.write(frame(Kind.MEMBERS, members))
@@ -232,13 +234,13 @@ class NodeDns:
             group.create_task(self._feed_services(writer, view, sent))
             group.create_task(self._feed_members(writer, members))
 
-    async def _learn(self, before: Predecessor) -> None:
+    async def _wait_until_caught_up(self, before: Predecessor) -> None:
         """Wait until gossip and the agent know as much as the old server, or for `LEARN_MAX_S`."""
         ends_at_s = self._clock.monotonic_s() + LEARN_MAX_S
         services = set(before.services)
         while self._clock.monotonic_s() < ends_at_s:
             view = self._source.view()
-            services = {each for each in services if not view.endpoints(each)}
+            services = {service for service in services if not view.endpoints(service)}
             if not services and before.clients <= self._clients.keys():
                 return
             await self._clock.sleep(LEARN_LOOK_S)
@@ -264,8 +266,10 @@ class NodeDns:
     ) -> None:
         """Send some services as they are now."""
         for at in range(0, len(services), SERVICES_AT_ONCE_MAX):
-            some = [sent.update(view, each) for each in services[at : at + SERVICES_AT_ONCE_MAX]]
-            writer.write(frame(Kind.SERVICES, some))
+            updates = [
+                sent.update(view, service) for service in services[at : at + SERVICES_AT_ONCE_MAX]
+            ]
+            writer.write(frame(Kind.SERVICES, updates))
             await writer.drain()
             await asyncio.sleep(0)
 
@@ -287,15 +291,13 @@ class NodeDns:
                 self._is_ready = True
                 (self.process_id,) = arguments
                 self._log.info("names are answered", process=self.process_id)
-                self._leave_predecessor()
+                self._release_predecessor()
             elif kind == Kind.STATUS:
-                self._take_status(*arguments)
+                self._on_status(*arguments)
             elif kind == Kind.EXPLAINED:
-                self._take_explanation(*arguments)
+                self._on_explanation(*arguments)
 
-    def _take_status(
-        self, counts: ServerCounts, faults: dict[str, str], servers: list[str]
-    ) -> None:
+    def _on_status(self, counts: ServerCounts, faults: dict[str, str], servers: list[str]) -> None:
         self._counts = counts
         if servers != self._upstreams:
             self._upstreams = servers
@@ -303,26 +305,26 @@ class NodeDns:
         before = self._faults
         now_s = self._clock.unix_s()
         self._faults = {
-            what: before.get(what) or Fault(FaultKind.NETWORK_BROKEN, now_s, message)
-            for what, message in faults.items()
+            subject: before.get(subject) or Fault(FaultKind.NETWORK_BROKEN, now_s, message)
+            for subject, message in faults.items()
         }
-        for what in faults.keys() - before.keys():
-            self._log.warning("name server has a fault", fault=faults[what])
+        for subject in faults.keys() - before.keys():
+            self._log.warning("name server has a fault", fault=faults[subject])
 
-    def _take_explanation(
-        self, number: int, found: DnsAnswer | None, message: str = "", hint: str = ""
+    def _on_explanation(
+        self, number: int, explanation: DnsAnswer | None, message: str = "", hint: str = ""
     ) -> None:
         answered = self._questions.get(number)
         if answered is None or answered.done():
             return
-        if found is None:
+        if explanation is None:
             answered.set_exception(InvalidRequest(message, hint=hint))
         else:
-            answered.set_result(found)
+            answered.set_result(explanation)
 
 
 def _raise_bug(task: asyncio.Task[None]) -> None:
-    """Raise what a task failed with, unless that is the server's end, seen from here."""
+    """Re-raise a task's exception, unless it is a connection error from the server's exit."""
     error = None if task.cancelled() else task.exception()
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]

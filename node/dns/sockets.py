@@ -1,9 +1,9 @@
-"""The sockets that the name server listens on, with a flood of one client kept from most others.
+"""Binds the DNS server's sockets so that one client's flood affects few other clients.
 
-At each address there are several UDP sockets, and the kernel chooses one by the *client's address*
-(a small filter program, see `SO_ATTACH_REUSEPORT_CBPF` in socket(7)). The server reads a few
-datagrams of each in turn. So a client that floods fills one socket's buffer: only clients that
-share it lose queries, and nobody waits for more than a turn.
+Each address has several UDP sockets, and the kernel picks one by the *client's address* (a small
+BPF program, see `SO_ATTACH_REUSEPORT_CBPF` in socket(7)). The server reads a few datagrams from
+each in turn. So a flooding client fills only one socket's buffer: only clients that share that
+socket lose queries, and no client waits for more than one round.
 """
 
 from __future__ import annotations
@@ -55,13 +55,13 @@ class BoundSockets:
 
     def addresses(self) -> tuple[HostPort, ...]:
         """Return where they listen over UDP."""
-        found = [bound.getsockname()[:2] for bound in self.udp]
-        return tuple(dict.fromkeys(HostPort(host, port) for host, port in found))
+        names = [bound.getsockname()[:2] for bound in self.udp]
+        return tuple(dict.fromkeys(HostPort(host, port) for host, port in names))
 
     def close(self) -> None:
         """Close them all."""
-        for each in (*self.udp, *self.tcp):
-            each.close()
+        for sock in (*self.udp, *self.tcp):
+            sock.close()
 
 
 def bind_all(listen: Iterable[HostPort], per_address: int = SOCKETS_PER_ADDRESS) -> BoundSockets:
@@ -70,18 +70,18 @@ def bind_all(listen: Iterable[HostPort], per_address: int = SOCKETS_PER_ADDRESS)
     Raises:
         Unavailable: An address is taken or not allowed; none is held then.
     """
-    made = BoundSockets()
+    sockets = BoundSockets()
     try:
         for address in listen:
             # TCP first: UDP ports can be shared, so that a second daemon would take queries away.
             listener = tcp_listener(address)
-            made.tcp.append(listener)
+            sockets.tcp.append(listener)
             bound = HostPort(address.host, listener.getsockname()[1])
-            made.udp += udp_sockets(bound, per_address)
+            sockets.udp += udp_sockets(bound, per_address)
     except Unavailable:
-        made.close()
+        sockets.close()
         raise
-    return made
+    return sockets
 
 
 def udp_sockets(address: HostPort, count: int = SOCKETS_PER_ADDRESS) -> list[socket.socket]:
@@ -90,23 +90,23 @@ def udp_sockets(address: HostPort, count: int = SOCKETS_PER_ADDRESS) -> list[soc
     Raises:
         Unavailable: The address is taken or not allowed.
     """
-    made: list[socket.socket] = []
+    sockets: list[socket.socket] = []
     try:
         for _ in range(count):
             bound = _socket(address, socket.SOCK_DGRAM)
-            made.append(bound)
+            sockets.append(bound)
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
-            port = made[0].getsockname()[1] if len(made) > 1 else address.port
+            port = sockets[0].getsockname()[1] if len(sockets) > 1 else address.port
             bound.bind((address.host, port))
         if count > 1:
-            _spread_by_client(made[0], count)
+            _spread_by_client(sockets[0], count)
     except OSError as error:
-        for each in made:
-            each.close()
-        raise _refused(address, "UDP", error) from error
-    return made
+        for sock in sockets:
+            sock.close()
+        raise _make_bind_error(address, "UDP", error) from error
+    return sockets
 
 
 def tcp_listener(address: HostPort) -> socket.socket:
@@ -122,19 +122,19 @@ def tcp_listener(address: HostPort) -> socket.socket:
         bound.listen(BACKLOG)
     except OSError as error:
         bound.close()
-        raise _refused(address, "TCP", error) from error
+        raise _make_bind_error(address, "TCP", error) from error
     return bound
 
 
 def _socket(address: HostPort, kind: socket.SocketKind) -> socket.socket:
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-    made = socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+    sock = socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     if family == socket.AF_INET6:
-        made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        made.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        sock.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
     else:
-        made.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
-    return made
+        sock.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
+    return sock
 
 
 def _spread_by_client(bound: socket.socket, count: int) -> None:
@@ -154,7 +154,7 @@ def _spread_by_client(bound: socket.socket, count: int) -> None:
     bound.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_REUSEPORT_CBPF, program)
 
 
-def _refused(address: HostPort, protocol: str, error: OSError) -> Unavailable:
+def _make_bind_error(address: HostPort, protocol: str, error: OSError) -> Unavailable:
     hint = "trying again"
     if error.errno == errno.EADDRINUSE:
         hint = (

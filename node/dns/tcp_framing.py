@@ -1,4 +1,4 @@
-"""Sends and receives DNS messages over TCP, each behind its length (RFC 1035, 4.2.2)."""
+"""Sends and receives length-prefixed DNS messages over TCP (RFC 1035, 4.2.2)."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ async def receive_message(connection: socket.socket, size_bytes_max: int) -> byt
     Raises:
         ConnectionError: It ended before, or the message is larger than allowed.
     """
-    (size,) = _LENGTH.unpack(await _exactly(connection, _LENGTH.size))
+    (size,) = _LENGTH.unpack(await _receive_exactly(connection, _LENGTH.size))
     if size > size_bytes_max:
         raise ConnectionAbortedError(f"a message of {size} bytes; the limit is {size_bytes_max}")
-    return await _exactly(connection, size)
+    return await _receive_exactly(connection, size)
 
 
 async def send_message(connection: socket.socket, message: bytes) -> None:
@@ -34,7 +34,7 @@ async def send_message(connection: socket.socket, message: bytes) -> None:
     await loop.sock_sendall(connection, _LENGTH.pack(len(message)) + message)
 
 
-async def _exactly(connection: socket.socket, size: int) -> bytes:
+async def _receive_exactly(connection: socket.socket, size: int) -> bytes:
     loop = asyncio.get_running_loop()
     received = bytearray()
     while len(received) < size:

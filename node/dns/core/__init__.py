@@ -1,1 +1,1 @@
-"""Queries and answers as values: the cluster's zone, and what is cached."""
+"""Pure DNS logic: the wire format, the cluster's zone, name resolution and caches."""

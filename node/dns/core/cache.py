@@ -1,15 +1,16 @@
-"""Caches answers ready to send, and drops those that a change makes wrong.
+"""Caches encoded DNS responses and invalidates them when the zone changes.
 
-Most queries that a node gets are the same few, byte for byte, but for the id. So whole answers are
-kept for each asker (`Asker`), by the query without its id: answering is one look-up and one
-concatenation. An answer has several variants, sent in turn, with its records in different orders.
+Most queries are the same few, byte for byte, except for the id. So complete responses are cached
+per client identity (`Asker`), keyed by the query without its id: a hit costs one lookup and one
+concatenation. A response has several variants with different record orders, sent round-robin.
 
-- An answer depends on keys of the zone; `forget` drops all that depend on a key that changed. As
-  long as none did, an answer of the zone stays true, however old.
-- An answer may be made *ahead*: again after it was dropped, before anybody asks.
-- A *brief* answer (forwarded, or about nodes) lives until the next `drop_brief`, each second.
-- Room is bounded, in answers of one asker and in bytes of all. The oldest answers go first, those
-  of the asker that has most: a flood of odd queries does not displace the answers of others.
+- A response depends on zone keys; `forget` drops those that depend on a changed key. Otherwise a
+  response from the zone stays valid at any age.
+- A dropped response may be prefetched (`is_ahead`): rebuilt before the next query for it.
+- A short-lived response (`is_brief`: forwarded, or about nodes) lasts until the next
+  `drop_brief`, which runs every second.
+- The cache is bounded in entries per client and in total bytes. The oldest entries of the largest
+  client are evicted first, so one client's flood does not evict the entries of others.
 """
 
 from __future__ import annotations
@@ -31,19 +32,19 @@ KEPT_VARIANT_BYTES_MAX: Final = 65_536  # of all variants of one answer; a large
 _OVERHEAD_BYTES: Final = 600  # of an answer: its places in the tables, the iterator, the tuple
 
 Ready = dict[bytes, Iterator[bytes]]
-"""Answers less their ids, by queries less their ids. `next` gives the variant whose turn it is."""
+"""Responses by query, both without the DNS id. `next` returns the next variant."""
 
 
 @dataclass(slots=True)
-class _Shelf:
-    """The answers for one asker.
+class _ClientCache:
+    """The cached responses of one client identity.
 
     Attributes:
-        ready: What is sent.
-        kept: What each costs in bytes, and its keys; in the order in which they came.
-        size_bytes: Their sum.
-        brief: Those that the next second drops.
-        ahead: Those that were made ahead and not asked for yet.
+        ready: The responses.
+        kept: The size in bytes and the zone keys of each, in insertion order.
+        size_bytes: The total size.
+        brief: Queries whose responses expire at the next tick.
+        ahead: Queries that were prefetched and not requested since.
     """
 
     ready: Ready = field(default_factory=dict)
@@ -54,7 +55,7 @@ class _Shelf:
 
 
 class AnswerCache:
-    """Answers that are ready to send."""
+    """A cache of encoded responses."""
 
     def __init__(
         self,
@@ -64,41 +65,41 @@ class AnswerCache:
     ) -> None:
         self._answers_per_asker_max = answers_per_asker_max
         self._bytes_max = bytes_max
-        self._shelves: dict[Asker, _Shelf] = {}
+        self._by_client: dict[Asker, _ClientCache] = {}
         self._dependants: dict[str, set[tuple[Asker, bytes]]] = {}
         self._size_bytes = 0
 
     def __len__(self) -> int:
-        return sum(len(shelf.ready) for shelf in self._shelves.values())
+        return sum(len(shelf.ready) for shelf in self._by_client.values())
 
     @property
     def size_bytes(self) -> int:
-        """What all answers take, about."""
+        """The approximate size of all cached responses."""
         return self._size_bytes
 
     def ready(self, asker: Asker) -> Ready:
-        """Return an asker's answers: one and the same table, kept up to date, until `retain`."""
-        return self._shelf(asker).ready
+        """Return a client's live response table, which stays valid until `retain` drops it."""
+        return self._get_client_cache(asker).ready
 
     def put(self, asker: Asker, query: bytes, answer: Answer, *, is_ahead: bool = False) -> None:
-        """Keep an answer, if it may be reused.
+        """Cache a response if it is reusable.
 
         Args:
-            asker: For whom.
-            query: The query less its id.
-            answer: The answer; its variants with any id.
-            is_ahead: It was made before anybody has asked.
+            asker: The client identity.
+            query: The query without its id.
+            answer: The response; its variants may have any id.
+            is_ahead: Whether it was prefetched.
         """
         if not answer.is_reusable:
             return
         self._drop(asker, query)
-        variants = tuple(_fitting(answer.variants))
+        variants = tuple(_limit_variants(answer.variants))
         size = sum(map(sys.getsizeof, variants)) + sys.getsizeof(query) + _OVERHEAD_BYTES
-        shelf = self._shelf(asker)
+        shelf = self._get_client_cache(asker)
         sent: Iterator[bytes] = itertools.cycle(variants)
         if is_ahead:
             shelf.ahead.add(query)
-            first = _noted(next(sent), lambda: shelf.ahead.discard(query))
+            first = _yield_with_callback(next(sent), lambda: shelf.ahead.discard(query))
             sent = itertools.chain(first, sent)
         shelf.ready[query] = sent
         shelf.kept[query] = (size, answer.keys)
@@ -108,48 +109,48 @@ class AnswerCache:
             shelf.brief.add(query)
         for key in answer.keys:
             self._dependants.setdefault(key, set()).add((asker, query))
-        self._make_room(asker)
+        self._evict(asker)
 
     def forget(self, keys: Iterable[str]) -> list[tuple[Asker, bytes]]:
-        """Drop the answers that depend on any of these keys.
+        """Drop the responses that depend on any of these zone keys.
 
         Returns:
-            Askers and queries of those of them that somebody has asked for since they were made.
+            (client, query) for the dropped responses that were requested since they were built.
         """
         asked: list[tuple[Asker, bytes]] = []
         for key in keys:
             for asker, query in tuple(self._dependants.get(key, ())):
-                if query not in self._shelves[asker].ahead:
+                if query not in self._by_client[asker].ahead:
                     asked.append((asker, query))
                 self._drop(asker, query)
         return asked
 
     def lacks(self, asker: Asker, query: bytes) -> bool:
         """Return whether an asker that is known has no answer to a query."""
-        shelf = self._shelves.get(asker)
+        shelf = self._by_client.get(asker)
         return shelf is not None and query not in shelf.ready
 
     def drop_brief(self) -> None:
-        """Drop the answers that nothing else drops."""
-        for asker, shelf in self._shelves.items():
+        """Drop the short-lived responses, which no zone key invalidates."""
+        for asker, shelf in self._by_client.items():
             for query in tuple(shelf.brief):
                 self._drop(asker, query)
 
     def retain(self, askers: Iterable[Asker]) -> None:
-        """Drop everything that is kept for others than these."""
-        for asker in self._shelves.keys() - set(askers):
-            for query in tuple(self._shelves[asker].kept):
+        """Drop the entries of all clients except these."""
+        for asker in self._by_client.keys() - set(askers):
+            for query in tuple(self._by_client[asker].kept):
                 self._drop(asker, query)
-            del self._shelves[asker]
+            del self._by_client[asker]
 
-    def _shelf(self, asker: Asker) -> _Shelf:
-        shelf = self._shelves.get(asker)
+    def _get_client_cache(self, asker: Asker) -> _ClientCache:
+        shelf = self._by_client.get(asker)
         if shelf is None:
-            shelf = self._shelves[asker] = _Shelf()
+            shelf = self._by_client[asker] = _ClientCache()
         return shelf
 
     def _drop(self, asker: Asker, query: bytes) -> None:
-        shelf = self._shelves.get(asker)
+        shelf = self._by_client.get(asker)
         if shelf is None or query not in shelf.kept:
             return
         size, keys = shelf.kept.pop(query)
@@ -159,34 +160,34 @@ class AnswerCache:
         shelf.size_bytes -= size
         self._size_bytes -= size
         for key in keys:
-            there = self._dependants[key]
-            there.discard((asker, query))
-            if not there:
+            dependants = self._dependants[key]
+            dependants.discard((asker, query))
+            if not dependants:
                 del self._dependants[key]
 
-    def _make_room(self, asker: Asker) -> None:
-        shelf = self._shelves[asker]
+    def _evict(self, asker: Asker) -> None:
+        shelf = self._by_client[asker]
         if len(shelf.kept) > self._answers_per_asker_max:
             self._drop(asker, next(iter(shelf.kept)))
         while self._size_bytes > self._bytes_max:
-            largest = max(self._shelves, key=self._size_of)
-            self._drop(largest, next(iter(self._shelves[largest].kept)))
+            largest = max(self._by_client, key=self._size_of)
+            self._drop(largest, next(iter(self._by_client[largest].kept)))
 
     def _size_of(self, asker: Asker) -> int:
-        return self._shelves[asker].size_bytes
+        return self._by_client[asker].size_bytes
 
 
-def _noted(variant: bytes, note: Callable[[], None]) -> Iterator[bytes]:
-    """Yield one variant, noting that it was asked for."""
+def _yield_with_callback(variant: bytes, note: Callable[[], None]) -> Iterator[bytes]:
+    """Yield one variant, calling `note` when it is requested."""
     note()
     yield variant
 
 
-def _fitting(variants: tuple[bytes, ...]) -> Iterator[bytes]:
-    """Yield variants less their ids, at least one, as many as may be kept of one answer."""
-    room = KEPT_VARIANT_BYTES_MAX
+def _limit_variants(variants: tuple[bytes, ...]) -> Iterator[bytes]:
+    """Yield variants without their ids, up to the per-response limit but at least one."""
+    remaining_bytes = KEPT_VARIANT_BYTES_MAX
     for at, variant in enumerate(variants):
-        room -= len(variant)
-        if at and room < 0:
+        remaining_bytes -= len(variant)
+        if at and remaining_bytes < 0:
             return
         yield variant[2:]

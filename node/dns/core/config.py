@@ -1,4 +1,4 @@
-"""The name server's configuration and counters, which both processes use."""
+"""Defines the DNS server's configuration and counters, shared by the daemon and the server."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from dray.node.dns.core.zone import ZoneConfig
 __all__ = ["DEADLINE_S", "SOCKETS_PER_ADDRESS", "ServerConfig", "ServerCounts"]
 
 SOCKETS_PER_ADDRESS: Final = 16
-DEADLINE_S: Final = 4.0  # for all servers together; clients ask again meanwhile and join the wait
+DEADLINE_S: Final = 4.0  # over all upstream servers; client retries join the pending query
 
 
 @dataclass(frozen=True, slots=True)
 class ServerConfig:
-    """How the name server is set up.
+    """The DNS server's configuration.
 
     Attributes:
         zone: The zone's configuration.
-        listen: Addresses to listen on, UDP and TCP: the node's own on its bridge.
-        client_ranges: The node's own subnets, CIDR: who may ask beside the machine itself.
+        listen: UDP and TCP listen addresses: the node's own on its bridge.
+        client_ranges: The node's subnets (CIDR), which may send queries besides the host itself.
         sockets_per_address: UDP sockets that clients are spread over.
-        upstream_deadline_s: How long a question upstream may wait, over all servers.
-        rates: How many queries that no ready answer fits a client may make: a second, and at once.
+        upstream_deadline_s: Timeout of a forwarded query, over all upstream servers.
+        rates: Per-client rate limit for cache misses: (per second, burst).
     """
 
     zone: ZoneConfig
@@ -38,17 +38,17 @@ class ServerConfig:
 
 @dataclass(slots=True)
 class ServerCounts:
-    """What the server has done since its start.
+    """The server's counters since its start.
 
     Attributes:
         received: Datagrams and TCP queries.
-        ready: Answered from the cache of ready answers.
-        resolved: Answered by the zone, or refused.
-        forwarded: Handed to the upstream servers, those that were known included.
-        limited: Dropped because the client asked for too much that is not cached.
-        malformed: No queries.
-        strangers: From outside of the node.
-        unsent: Answers that the kernel did not take.
+        ready: Response cache hits.
+        resolved: Answered from the zone, or refused.
+        forwarded: Passed to the forwarder, including hits in its cache.
+        limited: Dropped by a per-client limit.
+        malformed: Messages that are not valid queries.
+        strangers: Queries from outside the node.
+        unsent: Responses that could not be sent.
     """
 
     received: int = 0

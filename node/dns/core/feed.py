@@ -1,9 +1,9 @@
-"""What the daemon tells the name server's process of services, and the view made of that there.
+"""Replicates service endpoints from the daemon to the DNS server process as deltas.
 
-The daemon sends each service that changed (`Sent`); the process keeps a `Mirror`, a `FactView` that
-is enough for the zone. An endpoint that was sent before is sent as its place among those: one that
-changes among thousands is little to send and to take over. Passing on gossip's facts as bytes would
-make the process unpack and sort them all again, ten times the work while queries wait.
+The daemon encodes each changed service (`Sent`); the server process keeps a `Mirror`, a `FactView`
+with just enough data for the zone. An unchanged endpoint is sent as its index in the previous
+update, so one change among thousands is cheap. Forwarding the raw gossip facts would make the
+server decode and sort them all again: ten times the work while queries wait.
 """
 
 from __future__ import annotations
@@ -26,14 +26,16 @@ from dray.names import NodeId, TaskId
 __all__ = ["Mirror", "Sent", "ServiceUpdate", "members_of"]
 
 ServiceUpdate = tuple[ServiceKey, ServiceFacts | None, list[int | EndpointView]]
-"""A service, its own addresses (None: nobody publishes it), and its endpoints: each as the place
-that it had in the last update, or itself if it is new or different."""
+"""(service, its own addresses or None if it is unpublished, endpoints).
+
+An endpoint is its index in the previous update, or its value if it is new or changed.
+"""
 
 _NO_REVISION: Final = ServiceRevision(0)  # the zone does not ask for it
 
 
 class Sent:
-    """The endpoints that one process was sent."""
+    """The delta encoder: remembers the endpoints that were sent to one server process."""
 
     def __init__(self) -> None:
         self._endpoints: dict[ServiceKey, tuple[EndpointView, ...]] = {}
@@ -43,7 +45,7 @@ class Sent:
         return frozenset(self._endpoints)
 
     def update(self, view: FactView, service: ServiceKey) -> ServiceUpdate:
-        """Return a service as a view has it, for `Mirror.put`.
+        """Return the update for one service of a view, for `Mirror.put`.
 
         The process has to get every update, in the order of these calls.
         """
@@ -52,31 +54,33 @@ class Sent:
             self._endpoints.pop(service, None)
             return service, None, []
         before = self._endpoints.get(service, ())
-        places = {_identity(found): place for place, found in enumerate(before)}
+        indexes = {_identity(endpoint_view): place for place, endpoint_view in enumerate(before)}
         now = self._endpoints[service] = view.endpoints(service)
         endpoints: list[int | EndpointView] = []
-        for found in now:
-            place = places.get(_identity(found))
-            endpoints.append(found if place is None or before[place] != found else place)
-        own = ServiceFacts(_NO_REVISION, vip=facts.vip, static=facts.static)
-        return service, own, endpoints
+        for endpoint_view in now:
+            index = indexes.get(_identity(endpoint_view))
+            endpoints.append(
+                endpoint_view if index is None or before[index] != endpoint_view else index
+            )
+        addresses = ServiceFacts(_NO_REVISION, vip=facts.vip, static=facts.static)
+        return service, addresses, endpoints
 
 
-def _identity(found: EndpointView) -> tuple[NodeId, TaskId]:
-    """Return what tells an endpoint of a service from the others."""
-    return (found.node_id, found.endpoint.task_id)
+def _identity(view: EndpointView) -> tuple[NodeId, TaskId]:
+    """Return the key that identifies an endpoint within its service."""
+    return (view.node_id, view.endpoint.task_id)
 
 
 def members_of(view: FactView) -> tuple[Member, ...]:
-    """Return a view's members with what the zone asks for; equal as long as that is."""
+    """Return a view's members, reduced to the fields that the zone uses."""
     return tuple(
-        Member(each.node_id, each.name, each.address, 0, each.life, 0, each.state)
-        for each in view.members()
+        Member(member.node_id, member.name, member.address, 0, member.life, 0, member.state)
+        for member in view.members()
     )
 
 
 class Mirror:
-    """A `FactView` of what was received. It changes: only the zone may keep it."""
+    """The server's replica, a `FactView`. It is mutable, so only the zone may keep it."""
 
     def __init__(self) -> None:
         self.sequence = 0
@@ -84,22 +88,22 @@ class Mirror:
         self._members: dict[NodeId, Member] = {}
 
     def put(self, update: ServiceUpdate) -> ServiceKey:
-        """Take over an update of a service; return which one it is."""
+        """Apply an update; return the service that it is for."""
         self.sequence += 1
-        service, own, endpoints = update
-        if own is None:
+        service, addresses, endpoints = update
+        if addresses is None:
             self._services.pop(service, None)
         else:
             before = self.endpoints(service)
-            now = tuple(before[each] if isinstance(each, int) else each for each in endpoints)
-            self._services[service] = (own, now)
+            now = tuple(before[item] if isinstance(item, int) else item for item in endpoints)
+            self._services[service] = (addresses, now)
         return service
 
     def set_members(self, members: tuple[Member, ...]) -> None:
-        """Take over all members."""
+        """Replace all members."""
         self._members = {member.node_id: member for member in members}
 
-    # ---- being a view
+    # ---- the `FactView` interface
 
     def members(self) -> Iterator[Member]:
         """Yield every member in the order in which they were sent."""
@@ -115,13 +119,13 @@ class Mirror:
 
     def service(self, service: ServiceKey) -> ServiceFacts | None:
         """Return a service's own addresses, in an otherwise empty value; None: there is none."""
-        found = self._services.get(service)
-        return found[0] if found is not None else None
+        entry = self._services.get(service)
+        return entry[0] if entry is not None else None
 
     def endpoints(self, service: ServiceKey) -> tuple[EndpointView, ...]:
         """Return all endpoints of a service."""
-        found = self._services.get(service)
-        return found[1] if found is not None else ()
+        entry = self._services.get(service)
+        return entry[1] if entry is not None else ()
 
     def fact(self, key: FactKey) -> Fact | None:
         """Return None: facts are not sent."""

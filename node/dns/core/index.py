@@ -1,7 +1,7 @@
-"""An index of services by name, alias and address, updated one service at a time.
+"""Indexes services by DNS name, alias and address, updating one service at a time.
 
-Each way to look something up has a *key*, a short text; a service's keys before and after a change
-are those whose answers may have changed.
+Each lookup has a *key*, a short string. A service's keys before and after a change identify the
+cached responses to invalidate.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def address_key(address: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """What the zone holds of one service.
+    """The zone's data for one service.
 
     Attributes:
         key: The service.
@@ -57,7 +57,7 @@ class Entry:
     static: tuple[tuple[str, str], ...] = ()
 
     def names(self) -> frozenset[str]:
-        """Return what it is called in its project: own names and aliases."""
+        """Return its names and aliases within its project."""
         return self.texts.union(alias for _, alias in self.aliases)
 
     def on_networks(self) -> Iterator[tuple[str, str]]:
@@ -82,7 +82,7 @@ class Entry:
 
 
 def entry_of(view: FactView, service: ServiceKey) -> Entry | None:
-    """Return what a view says of a service.
+    """Build a service's entry from a view.
 
     None when no node publishes it, or when its names cannot be names in DNS: the cluster makes no
     such names, but facts come from other machines.
@@ -95,9 +95,9 @@ def entry_of(view: FactView, service: ServiceKey) -> Entry | None:
     aliases: set[tuple[str, str]] = set()
     networks: set[str] = set()
     seen: tuple[object, object] | None = None
-    for found in endpoints:
+    for endpoint_view in endpoints:
         # The endpoints of one revision share both tuples, so most of them are seen once.
-        shared = (found.endpoint.aliases, found.endpoint.networks)
+        shared = (endpoint_view.endpoint.aliases, endpoint_view.endpoint.networks)
         if shared != seen:
             aliases.update((network, alias.lower()) for network, alias in shared[0])
             networks.update(shared[1])
@@ -115,7 +115,7 @@ def entry_of(view: FactView, service: ServiceKey) -> Entry | None:
 
 @dataclass(slots=True)
 class Index:
-    """Services by what they are looked up by.
+    """The services, indexed by name, alias and address.
 
     Attributes:
         services: Every service.
@@ -130,7 +130,7 @@ class Index:
     by_address: dict[str, set[ServiceKey]] = field(default_factory=dict)
 
     def put(self, entry: Entry) -> Entry | None:
-        """Set what is held of a service; return what was held before, or None."""
+        """Store a service's entry; return the previous one, or None."""
         before = self.services.get(entry.key)
         named = (before.aliases, before.networks) if before is not None else None
         if named != (entry.aliases, entry.networks):
@@ -145,7 +145,7 @@ class Index:
         return before
 
     def take(self, service: ServiceKey) -> Entry | None:
-        """Remove a service; return what was held of it, or None."""
+        """Remove a service; return its entry, or None."""
         entry = self.services.pop(service, None)
         if entry is not None:
             self._remove_names(entry)
@@ -183,10 +183,10 @@ class Index:
             _discard(self.by_alias, pair, entry.key)
 
 
-def _discard(index: dict[_K, set[ServiceKey]], at: _K, service: ServiceKey) -> None:
-    """Take a service out of one place of an index; a place that is empty goes."""
-    there = index.get(at)
-    if there is not None:
-        there.discard(service)
-        if not there:
-            del index[at]
+def _discard(index: dict[_K, set[ServiceKey]], key: _K, service: ServiceKey) -> None:
+    """Remove a service from one index key, and delete the key if it becomes empty."""
+    services = index.get(key)
+    if services is not None:
+        services.discard(service)
+        if not services:
+            del index[key]

@@ -1,8 +1,8 @@
-"""How names of the zone are written, and which address a reverse name stands for.
+"""Builds and parses names in the `dray.internal` DNS zone, and reverse (PTR) names.
 
-A name is a tuple of labels, lower case, the host's own first, without the root: ("web", "shop",
-"dray", "internal"). Labels are text with one character for each byte (Latin-1), so that every name
-on the wire has one form; a label with a dot in it is not a name of the zone.
+A name is a tuple of lower-case labels, most specific first, without the root: ("web", "shop",
+"dray", "internal"). Labels are decoded as Latin-1, so every name on the wire has exactly one form.
+A name with a dot inside a label is not in the zone.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _V6_LABELS: Final = 32
 
 
 def labels_of(text: str) -> Labels:
-    """Return the labels of a name as people write it; a dot at its end does not matter."""
+    """Split a dotted name into labels, ignoring a trailing dot."""
     return tuple(label for label in text.lower().rstrip(".").split(".") if label)
 
 
@@ -56,7 +56,7 @@ def below_zone(labels: Labels) -> Labels | None:
 
 
 def service_texts(service: str) -> frozenset[str]:
-    """Return how a service is called in its project: as the file writes it, and as a DNS label."""
+    """Return a service's names in its project: as in the Compose file, and as a DNS label."""
     return frozenset((service.lower(), dns_label(service)))
 
 

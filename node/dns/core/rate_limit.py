@@ -1,6 +1,6 @@
-"""Limits how many queries a client may make that the cache cannot answer: a token bucket for each.
+"""Rate-limits DNS cache misses with a token bucket per client.
 
-Who asks forever new names has its own queries dropped, and does not take the time of others.
+A client that keeps querying new names has its own queries dropped and does not slow down others.
 """
 
 from __future__ import annotations

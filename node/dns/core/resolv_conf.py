@@ -1,12 +1,12 @@
-"""Writes the /etc/resolv.conf of containers, and reads the machine's own.
+"""Generates the /etc/resolv.conf of containers, and parses the host's.
 
-A container asks the node's server directly: Docker's embedded resolver in between costs ten times
-the latency. Its short names are those of its project (`web`), then of the zone (`web.shop`), then
-the machine's own search domains.
+A container queries the node's DNS server directly, because Docker's embedded resolver would make
+the latency ten times as high. The search domains are the project (`web`), then the zone
+(`web.shop`), then the host's search domains.
 
-A service may name servers of its own (`dns`). It asks the node first all the same, which refuses
-names that are not the cluster's: then every C library goes on to the service's servers, from where
-the container is. They may be at addresses that only it reaches, such as its own loopback.
+A service may set its own servers (`dns`). It still queries the node first, which refuses names
+outside the cluster; every C library then tries the service's servers from inside the container.
+They may have addresses that only the container can reach, such as its own loopback.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ _OPTIONS: Final = ("ndots:1", "timeout:5", "timeout:1", "attempts:5")
 
 @dataclass(frozen=True, slots=True)
 class MachineResolver:
-    """What the machine's resolv.conf says: addresses of name servers, and search domains."""
+    """The name servers and search domains in the host's resolv.conf."""
 
     nameservers: tuple[str, ...] = ()
     search: tuple[str, ...] = ()
 
 
 def parse_resolv_conf(text: str) -> MachineResolver:
-    """Return what a resolv.conf says. Lines that cannot be read are skipped, as resolvers do."""
+    """Parse a resolv.conf, skipping invalid lines as resolvers do."""
     nameservers: list[str] = []
     search: tuple[str, ...] = ()
     for line in text.splitlines()[:LINES_MAX]:
@@ -64,7 +64,7 @@ def parse_resolv_conf(text: str) -> MachineResolver:
 
 
 def upstreams_of(machine: MachineResolver, own: Iterable[HostPort]) -> tuple[HostPort, ...]:
-    """Return where to forward to: the machine's name servers, but never to ourselves."""
+    """Return the upstream servers: the host's name servers, except our own addresses."""
     ours = {(address.host, address.port) for address in own}
     return tuple(
         HostPort(host, DNS_PORT) for host in machine.nameservers if (host, DNS_PORT) not in ours
@@ -91,7 +91,9 @@ def container_resolv_conf(
         dns_opt: Options that the service names; each replaces ours of the same name.
     """
     lines = [f"nameserver {host}" for host in (*servers, *dns)[:NAMESERVERS_MAX]]
-    search = _fitting(tuple(dns_search) or (f"{project}.{ZONE}", ZONE, *machine_search))
+    search = _limit_search_domains(
+        tuple(dns_search) or (f"{project}.{ZONE}", ZONE, *machine_search)
+    )
     if search and search != ["."]:
         lines.append(f"search {' '.join(search)}")
     named = {option.partition(":")[0] for option in dns_opt}
@@ -100,13 +102,13 @@ def container_resolv_conf(
     return "".join(f"{line}\n" for line in lines)
 
 
-def _fitting(domains: Iterable[str]) -> list[str]:
+def _limit_search_domains(domains: Iterable[str]) -> list[str]:
     """Return as many search domains as every C library reads, each once."""
     kept: list[str] = []
-    room = SEARCH_BYTES_MAX
+    remaining_bytes = SEARCH_BYTES_MAX
     for domain in dict.fromkeys(domains):
-        room -= len(domain) + 1
-        if room < 0 or len(kept) == SEARCH_DOMAINS_MAX:
+        remaining_bytes -= len(domain) + 1
+        if remaining_bytes < 0 or len(kept) == SEARCH_DOMAINS_MAX:
             break
         kept.append(domain)
     return kept

@@ -1,13 +1,12 @@
-"""Turns a query into an answer of the zone or a refusal, or says that it is to be forwarded.
+"""Resolves a DNS query: answers it from the cluster's zone, refuses it, or has it forwarded.
 
-- Answers of the zone are authoritative (AA) and hold for `TTL_S`. If the name does not exist, or
-  has no record of the type, the answer has the zone's SOA record, so that it is cached no longer
-  than that (RFC 2308).
-- ANY, zone transfers and classes other than IN are refused (RFC 8482): they give answers much
-  larger than their questions.
-- Addresses are in a different order in each of an answer's variants, so that clients that take the
-  first one spread: evenly, or as `Found.turns` says.
-- `localhost` and `invalid` never leave the node (RFC 6761).
+- Zone responses are authoritative (AA) with a TTL of `TTL_S`. Negative responses carry the zone's
+  SOA record, so they are cached no longer than that (RFC 2308).
+- ANY, zone transfers and classes other than IN are refused (RFC 8482), because their responses
+  are much larger than the queries.
+- Each variant of a response orders the addresses differently, which balances clients that use the
+  first address: evenly, or weighted by `Found.turns`.
+- `localhost` and `invalid` are never forwarded (RFC 6761).
 """
 
 from __future__ import annotations
@@ -65,13 +64,13 @@ class Rng(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """An answer, ready to send.
+    """An encoded response.
 
     Attributes:
-        variants: The same answer with its records in different orders; at least one.
-        keys: The zone's keys on which it depends.
-        is_brief: Nothing tells when it changes: keep it for a second at most.
-        is_reusable: The same query, but for its id, may be answered with it.
+        variants: The same response with its records in different orders; at least one.
+        keys: The zone keys that it depends on.
+        is_brief: No key invalidates it, so cache it for at most a second.
+        is_reusable: It may be cached for queries that differ only in their id.
     """
 
     variants: tuple[bytes, ...]
@@ -110,31 +109,33 @@ def resolve(
     if query.rclass != IN or query.rtype in _REFUSED_TYPES:
         return refusal(query, RCode.REFUSED, size_bytes_max)
     if query.labels and query.labels[-1] in ("localhost", "invalid"):
-        return _special(query, size_bytes_max)
+        return _resolve_special_name(query, size_bytes_max)
     found = zone.find(query.labels, asker)
     if found.is_ours:
-        return _answer(query, found, rng, size_bytes_max)
+        return _build_response(query, found, rng, size_bytes_max)
     if asker.has_servers or not query.is_recursion_desired:
         return refusal(query, RCode.REFUSED, size_bytes_max)
     return Forward(query, found.keys)
 
 
 def refusal(query: Query, code: RCode, size_bytes_max: int) -> Answer:
-    """Return an answer of nothing but a code."""
+    """Return a response with only a response code."""
     data = render(query, code, size_bytes_max=size_bytes_max)
     return Answer((data,), is_brief=True, is_reusable=query.is_reusable)
 
 
-def _wires(found: Found, rtype: int) -> list[bytes]:
+def _encode_records(found: Found, rtype: int) -> list[bytes]:
     """Return the records of a type at a name, on the wire, owned by the question's name."""
     if rtype == RType.A:
-        return [_A_HEAD + data for data in map(_packed, found.addresses) if len(data) == 4]
+        return [_A_HEAD + data for data in map(_pack_address, found.addresses) if len(data) == 4]
     if rtype == RType.AAAA:
-        return [_AAAA_HEAD + data for data in map(_packed, found.addresses) if len(data) == 16]
+        return [
+            _AAAA_HEAD + data for data in map(_pack_address, found.addresses) if len(data) == 16
+        ]
     if rtype == RType.SRV:
-        datas = [_srv_data(each) for each in found.ports]
+        datas = [_srv_data(srv) for srv in found.ports]
     elif rtype == RType.PTR:
-        datas = [name_bytes(each) for each in found.pointers]
+        datas = [name_bytes(pointer) for pointer in found.pointers]
     elif rtype == RType.SOA and found.name == ZONE_LABELS:
         datas = [_SOA_DATA]
     else:
@@ -142,8 +143,8 @@ def _wires(found: Found, rtype: int) -> list[bytes]:
     return [Record(rtype, TTL_S, data).on_wire() for data in datas]
 
 
-def _answer(query: Query, found: Found, rng: Rng, size_bytes_max: int) -> Answer:
-    wires = _wires(found, query.rtype) if found.exists else []
+def _build_response(query: Query, found: Found, rng: Rng, size_bytes_max: int) -> Answer:
+    wires = _encode_records(found, query.rtype) if found.exists else []
     if not wires:
         code = RCode.NOERROR if found.exists else RCode.NXDOMAIN
         variants: tuple[bytes, ...] = (
@@ -157,17 +158,17 @@ def _answer(query: Query, found: Found, rng: Rng, size_bytes_max: int) -> Answer
         )
     else:
         if found.turns:
-            wires = _wires(dataclasses.replace(found, addresses=found.turns), query.rtype)
+            wires = _encode_records(dataclasses.replace(found, addresses=found.turns), query.rtype)
         rng.shuffle(wires)
-        variants = _variants(query, found, wires, size_bytes_max)
+        variants = _build_variants(query, found, wires, size_bytes_max)
     return Answer(variants, found.keys, found.is_node, query.is_reusable)
 
 
-def _variants(
+def _build_variants(
     query: Query, found: Found, wires: list[bytes], size_bytes_max: int
 ) -> tuple[bytes, ...]:
     """Return the answer in different orders: rotations, so that each record is first equally."""
-    additional = _additional(found) if query.rtype == RType.SRV else ()
+    additional = _encode_additional(found) if query.rtype == RType.SRV else ()
 
     def rendered(order: list[bytes]) -> bytes:
         return render(
@@ -202,22 +203,22 @@ def _variants(
     return tuple(head + twice[at : at + end - start] + tail for at in at_bytes)
 
 
-def _additional(found: Found) -> tuple[bytes, ...]:
+def _encode_additional(found: Found) -> tuple[bytes, ...]:
     """Return the addresses of the targets of service records, each once."""
     records: dict[bytes, None] = {}
-    for each in found.ports:
-        owner = name_bytes(each.target)
-        for address in filter(None, (each.address, each.address6)):
-            data = _packed(address)
+    for srv in found.ports:
+        owner = name_bytes(srv.target)
+        for address in filter(None, (srv.address, srv.address6)):
+            data = _pack_address(address)
             rtype = RType.A if len(data) == 4 else RType.AAAA
             records[Record(rtype, TTL_S, data, owner).on_wire()] = None
     return tuple(records)
 
 
-def _special(query: Query, size_bytes_max: int) -> Answer:
+def _resolve_special_name(query: Query, size_bytes_max: int) -> Answer:
     is_local = query.labels[-1] == "localhost"
     found = Found(addresses=_LOOPBACK if is_local else ())
-    records = _wires(found, query.rtype)
+    records = _encode_records(found, query.rtype)
     code = RCode.NOERROR if is_local else RCode.NXDOMAIN
     return Answer(
         (render(query, code, records, size_bytes_max=size_bytes_max),),
@@ -226,7 +227,7 @@ def _special(query: Query, size_bytes_max: int) -> Answer:
 
 
 @functools.lru_cache(PACKED_MAX)
-def _packed(address: str) -> bytes:
+def _pack_address(address: str) -> bytes:
     """Return an address on the wire. Parsing it is half of the work of an answer that is made."""
     return ipaddress.ip_address(address).packed
 

@@ -1,8 +1,7 @@
-"""Questions to other name servers, the answers that are accepted, and how long these are kept.
+"""Builds queries for upstream DNS servers, and validates and caches their responses.
 
-Whatever comes from upstream is parsed whole by dnspython before any of it is used: it must be an
-answer to the very question, with its id. What is kept is written again without EDNS, which concerns
-neighbours only.
+dnspython parses each upstream response completely before any of it is used; its question and id
+must match the query. Cached responses are re-encoded without EDNS, which is hop-by-hop.
 """
 
 from __future__ import annotations
@@ -59,10 +58,10 @@ __all__ = [
     "question_of",
 ]
 
-TTL_MAX_S: Final = 300  # however long an answer says that it holds: upstreams change their minds
+TTL_MAX_S: Final = 300  # caps the upstream's TTL
 TTL_MIN_S: Final = 1
 NEGATIVE_TTL_MAX_S: Final = 30
-FAILURE_TTL_S: Final = 1  # for which a failure is told without asking again
+FAILURE_TTL_S: Final = 1  # how long a failure is cached
 STALE_S: Final = (
     3_600  # how long after its end an answer is used while all upstreams fail (RFC 8767)
 )
@@ -74,15 +73,15 @@ _TTL: Final = struct.Struct("!I")
 _RD: Final = 0x0100
 _CD: Final = 0x0010
 _CNAME: Final = 5
-_POINTER: Final = 0xC000  # a name that stands at this place of the message already
-_POINTER_END: Final = 0x4000  # places beyond cannot be said
-# Multiples of it, less their whole parts, are spread evenly however many there are.
-_GOLDEN: Final = 0.618_033_988_749_895
+_POINTER: Final = 0xC000  # compression pointer to an earlier name in the message
+_POINTER_END: Final = 0x4000  # pointers cannot reach offsets from here on
+# The golden ratio: the fractional parts of its multiples are evenly spread for any count.
+_GOLDEN_RATIO: Final = 0.618_033_988_749_895
 
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """What is asked upstream; queries that agree in it share one answer.
+    """An upstream question; queries with the same question share one response.
 
     Attributes:
         labels: The name.
@@ -100,7 +99,7 @@ class Question:
 
 
 class Rejected(enum.Enum):
-    """Why what an upstream sent is not taken."""
+    """Why an upstream response is rejected."""
 
     NOT_THE_ANSWER = 1
     """Malformed, or no answer to this question: perhaps a forgery. Wait on."""
@@ -110,15 +109,15 @@ class Rejected(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """An answer from upstream.
+    """A cached upstream response.
 
     Attributes:
-        data: The message without EDNS; its id and the case of its question are of no meaning.
-        ttl_at: Where its TTLs are.
+        data: The message without EDNS; its id and the case of its question are arbitrary.
+        ttl_at: The offsets of its TTL fields.
         code: Its response code.
-        ttl_s: How long it holds.
-        source: The server that gave it, for people.
-        records: Its answer, record by record, where some clients get only a part of it.
+        ttl_s: How long it is valid.
+        source: The server that sent it, for display.
+        records: The answer records, if the response may have to be truncated for some clients.
     """
 
     data: bytes
@@ -158,7 +157,7 @@ def question_bytes(question: Question, ident: int) -> bytes:
 
 
 def accept(question: Question, ident: int, data: bytes, source: str) -> Kept | Rejected:
-    """Return an upstream's answer in the form that is kept, or why it is not taken."""
+    """Validate an upstream response; return it in cacheable form, or why it is rejected."""
     try:
         message = dns.message.from_wire(data)
     except (dns.exception.DNSException, ValueError):
@@ -184,7 +183,7 @@ def accept(question: Question, ident: int, data: bytes, source: str) -> Kept | R
 
 
 def answer_with(kept: Kept, query: Query, ttl_s: int, size_bytes_max: int, turn: int = 0) -> bytes:
-    """Return the answer to a query: the kept one with its id, case, TTLs and EDNS.
+    """Adapt a cached response to a query's id, case, TTL limit and EDNS.
 
     One that is too large is truncated: the client asks again over TCP. It gets the records that fit
     all the same, since some never do (musl before 1.2.4).
@@ -198,7 +197,7 @@ def answer_with(kept: Kept, query: Query, ttl_s: int, size_bytes_max: int, turn:
     """
     opt = opt_record(query.edns) if query.edns is not None else b""
     if len(kept.data) + len(opt) > size_bytes_max and kept.records and not kept.is_failure:
-        records = _compressed(kept.records, query, ttl_s, turn)
+        records = _encode_compressed(kept.records, query, ttl_s, turn)
         return render(query, RCode(kept.code), records, size_bytes_max=size_bytes_max)
     if len(kept.data) + len(opt) > size_bytes_max:
         head = _header(kept.data, query, is_truncated=True)
@@ -214,94 +213,94 @@ def answer_with(kept: Kept, query: Query, ttl_s: int, size_bytes_max: int, turn:
 
 
 def failure(query: Query, size_bytes_max: int) -> bytes:
-    """Return that no upstream had an answer."""
+    """Return a SERVFAIL response, for when no upstream answered."""
     return refusal(query, RCode.SERVFAIL, size_bytes_max).variants[0]
 
 
 class KeptAnswers:
-    """Answers from upstream that still hold; bounded, the longest unused one goes first."""
+    """A bounded LRU cache of upstream responses."""
 
     def __init__(self, *, kept_max: int = KEPT_MAX, bytes_max: int = KEPT_BYTES_MAX) -> None:
         self._kept_max = kept_max
         self._bytes_max = bytes_max
-        self._kept: collections.OrderedDict[Question, tuple[Kept, float]] = (
+        self._entries: collections.OrderedDict[Question, tuple[Kept, float]] = (
             collections.OrderedDict()
         )
         self._size_bytes = 0
 
     def __len__(self) -> int:
-        return len(self._kept)
+        return len(self._entries)
 
     def get(self, question: Question, now_s: float) -> tuple[Kept, int] | None:
-        """Return an answer that holds, and for how many seconds, >= 1; or None."""
-        found = self._kept.get(question)
-        if found is None or found[1] <= now_s:
+        """Return an unexpired response and its remaining TTL (at least 1 s), or None."""
+        entry = self._entries.get(question)
+        if entry is None or entry[1] <= now_s:
             return None
-        self._kept.move_to_end(question)
-        return found[0], max(1, int(found[1] - now_s))
+        self._entries.move_to_end(question)
+        return entry[0], max(1, int(entry[1] - now_s))
 
     def stale(self, question: Question, now_s: float) -> Kept | None:
-        """Return an answer that does not hold any more but has not been so for long."""
-        found = self._kept.get(question)
-        if found is None or found[1] + STALE_S <= now_s or found[0].is_failure:
+        """Return a successful response that expired at most `STALE_S` ago, or is still valid."""
+        entry = self._entries.get(question)
+        if entry is None or entry[1] + STALE_S <= now_s or entry[0].is_failure:
             return None
-        return found[0]
+        return entry[0]
 
     def put(self, question: Question, kept: Kept, now_s: float) -> None:
-        """Keep an answer. A failure never takes the place of an answer, be it old."""
+        """Cache a response. A failure never replaces a success, even a stale one."""
         if kept.is_failure and self.stale(question, now_s) is not None:
             return
         self._drop(question)
-        self._kept[question] = (kept, now_s + kept.ttl_s)
+        self._entries[question] = (kept, now_s + kept.ttl_s)
         self._size_bytes += len(kept.data)
-        while len(self._kept) > self._kept_max or self._size_bytes > self._bytes_max:
-            self._drop(next(iter(self._kept)))
+        while len(self._entries) > self._kept_max or self._size_bytes > self._bytes_max:
+            self._drop(next(iter(self._entries)))
 
     def clear(self) -> None:
         """Drop all: other servers may answer otherwise."""
-        self._kept.clear()
+        self._entries.clear()
         self._size_bytes = 0
 
     def _drop(self, question: Question) -> None:
-        found = self._kept.pop(question, None)
-        if found is not None:
-            self._size_bytes -= len(found[0].data)
+        entry = self._entries.pop(question, None)
+        if entry is not None:
+            self._size_bytes -= len(entry[0].data)
 
 
 def _records(answer: list[dns.rrset.RRset]) -> Iterator[Record]:
     """Yield the records of an answer, all names uncompressed."""
     for rrset in answer:
-        owner = _wire(rrset.name)
+        owner = _to_wire(rrset.name)
         for data in rrset:
-            yield Record(int(rrset.rdtype), rrset.ttl, _wire(data), owner)
+            yield Record(int(rrset.rdtype), rrset.ttl, _to_wire(data), owner)
 
 
-def _wire(part: dns.name.Name | dns.rdata.Rdata) -> bytes:
+def _to_wire(part: dns.name.Name | dns.rdata.Rdata) -> bytes:
     """Return a part of a record on the wire."""
     written = part.to_wire()
     assert written is not None, "it is returned where no file is given"
     return written
 
 
-def _compressed(
+def _encode_compressed(
     records: tuple[Record, ...], query: Query, ttl_s: int, turn: int
 ) -> Iterator[bytes]:
-    """Yield records on the wire as they follow the question: aliases, then the others in turn.
+    """Encode the answer records: CNAMEs first, then the others, rotated by `turn`.
 
-    Owners that stand before are written as their places: a third more addresses fit.
+    Repeated owner names become compression pointers, so a third more addresses fit.
     """
-    aliases = [each for each in records if each.rtype == _CNAME]
-    others = [each for each in records if each.rtype != _CNAME]
-    first = int(turn * _GOLDEN % 1 * len(others))
-    places = {query.question[:-4].lower(): HEADER_BYTES}
+    aliases = [record for record in records if record.rtype == _CNAME]
+    others = [record for record in records if record.rtype != _CNAME]
+    first = int(turn * _GOLDEN_RATIO % 1 * len(others))
+    offsets = {query.question[:-4].lower(): HEADER_BYTES}
     at = HEADER_BYTES + len(query.question)
-    for each in itertools.chain(aliases, others[first:], others[:first]):
-        place = places.get(each.owner.lower())
-        owner = each.owner if place is None else struct.pack("!H", _POINTER | place)
-        wire = Record(each.rtype, min(ttl_s, each.ttl_s), each.data, owner).on_wire()
+    for record in itertools.chain(aliases, others[first:], others[:first]):
+        offset = offsets.get(record.owner.lower())
+        owner = record.owner if offset is None else struct.pack("!H", _POINTER | offset)
+        wire = Record(record.rtype, min(ttl_s, record.ttl_s), record.data, owner).on_wire()
         at += len(wire)
-        if each.rtype == _CNAME and at < _POINTER_END:
-            places[each.data.lower()] = at - len(each.data)
+        if record.rtype == _CNAME and at < _POINTER_END:
+            offsets[record.data.lower()] = at - len(record.data)
         yield wire
 
 
@@ -315,7 +314,7 @@ def _is_answer(message: dns.message.Message, question: Question, ident: int) -> 
 
 
 def _ttl_s(message: dns.message.Message) -> int:
-    """Return how long an answer holds: as its shortest record; a no, as its SOA says (RFC 2308)."""
+    """Return a response's TTL: its shortest record's or, if negative, its SOA's (RFC 2308)."""
     code = int(message.rcode())
     if code not in (RCode.NOERROR, RCode.NXDOMAIN):
         return FAILURE_TTL_S

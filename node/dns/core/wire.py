@@ -1,9 +1,9 @@
-"""Parses DNS queries and writes answers.
+"""Parses DNS queries and encodes responses.
 
-This is code of our own, for the few forms that answers about the cluster have, because it is on the
-path of every query that the cache does not hold: dnspython parses and builds one in about 250 µs,
-this in about 30. Answers from upstream are parsed by dnspython (`upstream`), and tests compare both
-directions with it. Nothing here raises, whatever the bytes.
+This small codec covers only the forms that cluster responses need. It exists because it runs on
+every cache miss: dnspython parses a query and builds its response in about 250 µs, this in about
+30. Upstream responses are parsed by dnspython (`upstream`), and tests compare both directions with
+it. No input bytes make it raise.
 
 Sources: RFC 1035 section 4, RFC 6891 (EDNS), RFC 2782 (SRV).
 """
@@ -47,7 +47,7 @@ __all__ = [
 HEADER_BYTES: Final = 12
 LABEL_BYTES_MAX: Final = 63
 NAME_BYTES_MAX: Final = 255  # on the wire, with the lengths and the root
-UDP_BYTES_MIN: Final = 512  # what everybody takes (RFC 1035)
+UDP_BYTES_MIN: Final = 512  # every client accepts this (RFC 1035)
 UDP_BYTES_MAX: Final = 1_232  # what fits into every path's packet (DNS flag day 2020)
 TCP_BYTES_MAX: Final = 65_535
 EDNS_BYTES: Final = 11  # of the OPT record of an answer
@@ -86,7 +86,7 @@ class RType(enum.IntEnum):
 
 
 class RCode(enum.IntEnum):
-    """How an answer ended. Above 15: only with EDNS."""
+    """DNS response codes. Values above 15 need EDNS."""
 
     NOERROR = 0
     FORMERR = 1
@@ -190,7 +190,7 @@ class Record:
 
 
 def is_truncated(answer: bytes) -> bool:
-    """Return whether an answer says that something is missing from it."""
+    """Return whether a response has the truncation (TC) flag."""
     return bool(answer[2] & _TC >> 8)
 
 
@@ -212,9 +212,9 @@ def name_bytes(labels: Labels) -> bytes:
 
 
 def opt_record(edns: Edns, code: RCode = RCode.NOERROR) -> bytes:
-    """Return the OPT record of a message of ours to somebody with this one."""
-    marks = _DO if edns.is_dnssec else 0
-    return _OPT.pack(0, _OPT_TYPE, UDP_BYTES_MAX, code >> 4, 0, marks, 0)
+    """Return our OPT record for a peer that sent `edns`."""
+    flags = _DO if edns.is_dnssec else 0
+    return _OPT.pack(0, _OPT_TYPE, UDP_BYTES_MAX, code >> 4, 0, flags, 0)
 
 
 def parse_query(data: bytes) -> Query | Malformed:
@@ -228,20 +228,20 @@ def parse_query(data: bytes) -> Query | Malformed:
         return Malformed(error_answer(data, RCode.NOTIMP), "no plain query")
     if questions != 1 or answers or authorities or additional > _ADDITIONAL_MAX:
         return Malformed(error_answer(data, RCode.FORMERR), "not one question")
-    name = _labels(data)
+    name = _parse_name(data)
     if name is None:
         return Malformed(error_answer(data, RCode.FORMERR), "no name")
     labels, end = name
     rtype, rclass = _QUESTION_END.unpack_from(data, end)
     end += _QUESTION_END.size
-    edns = _edns(data, end, additional)
+    edns = _parse_edns(data, end, additional)
     if isinstance(edns, str):
         return Malformed(error_answer(data, RCode.FORMERR), edns)
     return Query(ident, flags, data[HEADER_BYTES:end], labels, rtype, rclass, edns)
 
 
 def error_answer(data: bytes, code: RCode) -> bytes:
-    """Return an answer of nothing but a header to a message that has at least a header."""
+    """Return a header-only error response to a message that has at least a header."""
     ident, flags = struct.unpack_from("!HH", data)
     kept = flags & (_OPCODE | _RD | _CD)
     return _HEADER.pack(ident, _QR | _RA | kept | code, 0, 0, 0, 0)
@@ -280,16 +280,16 @@ def render(
         size_bytes_max: Largest size.
     """
     opt = opt_record(query.edns, code) if query.edns is not None else b""
-    room = size_bytes_max - HEADER_BYTES - len(query.question) - len(opt)
+    remaining_bytes = size_bytes_max - HEADER_BYTES - len(query.question) - len(opt)
     kept: list[list[bytes]] = [[], [], []]
     is_truncated = False
     for section, records in enumerate((answers, authorities, additional)):
         for record in records:
-            if len(record) > room:
+            if len(record) > remaining_bytes:
                 is_truncated = is_truncated or section < 2
-                room = 0
+                remaining_bytes = 0
                 break
-            room -= len(record)
+            remaining_bytes -= len(record)
             kept[section].append(record)
     flags = _QR | _RA | (query.flags & (_RD | _CD)) | (code & 0xF)
     flags |= (_AA if is_authoritative else 0) | (_TC if is_truncated else 0)
@@ -310,20 +310,20 @@ def ttl_offsets(data: bytes) -> list[int] | None:
     for _ in range(questions):
         at = _skip_name(data, at)
         at = None if at is None else at + _QUESTION_END.size
-    found: list[int] = []
+    offsets: list[int] = []
     for _ in range(sum(counts)):
         at = _skip_name(data, at)
         if at is None or at + _RECORD.size > len(data):
             return None
         rtype, _, _, length = _RECORD.unpack_from(data, at)
         if rtype != _OPT_TYPE:
-            found.append(at + 4)
+            offsets.append(at + 4)
         at += _RECORD.size + length
-    return found if at == len(data) else None
+    return offsets if at == len(data) else None
 
 
-def _labels(data: bytes) -> tuple[Labels, int] | None:
-    """Return the question's name and where it ends; None: there is none, or no room after it."""
+def _parse_name(data: bytes) -> tuple[Labels, int] | None:
+    """Return the question's name and its end offset, or None if it is invalid or truncated."""
     labels: list[str] = []
     at = HEADER_BYTES
     end_max = min(len(data) - _QUESTION_END.size, HEADER_BYTES + NAME_BYTES_MAX)
@@ -339,7 +339,7 @@ def _labels(data: bytes) -> tuple[Labels, int] | None:
     return None
 
 
-def _edns(data: bytes, at: int, additional: int) -> Edns | str | None:
+def _parse_edns(data: bytes, at: int, additional: int) -> Edns | str | None:
     """Return the OPT record among the additional ones, None without one, or what is wrong."""
     edns: Edns | None = None
     position: int | None = at
@@ -348,13 +348,13 @@ def _edns(data: bytes, at: int, additional: int) -> Edns | str | None:
         position = _skip_name(data, position)
         if start is None or position is None or position + _RECORD.size > len(data):
             return "cut short"
-        rtype, size, marks, length = _RECORD.unpack_from(data, position)
+        rtype, size, flags, length = _RECORD.unpack_from(data, position)
         position += _RECORD.size + length
         if rtype != _OPT_TYPE:
             continue
         if edns is not None or data[start] != 0:
             return "not one OPT record at the root"
-        edns = Edns(size, marks >> 16 & 0xFF, bool(marks & _DO), length > 0)
+        edns = Edns(size, flags >> 16 & 0xFF, bool(flags & _DO), length > 0)
     return edns if position == len(data) else "bytes after the end, or too few"
 
 

@@ -1,25 +1,24 @@
-"""The records of the cluster's zone, as one asker sees them.
+"""Looks up names in the cluster's DNS zone, as seen by a given client.
 
-`Zone` follows the node's `FactView`s and finds what is at a name. What a name means and who may see
-it:
+`Zone` follows the node's `FactView`s. Names and their visibility:
 
-- A service is seen by those that share a Compose network with it; one that is on none (without any
-  endpoint, or on the machines' own network stack), by its project. Its name answers its own address
-  (VIP) if it has one, else its endpoints.
-- `tasks.` before a service's name: all endpoints that are served. A slot's number: that slot, also
-  while it is not ready, since the members of a clustered service look for each other before they
-  are; but not on a dead node while others of the service are served.
-- In a canary update, the addresses of each revision come first as often as its share says. The
-  machine itself, whose proxies take one of all addresses at random, is told some several times.
-- An alias (`aliases`, `container_name`) is a further name of its service in the service's project,
-  for those on the alias's network. A link is a further name of a service for one client.
-- A short name is looked up in the asker's project and then as the zone's own. What the project does
-  not have is looked for among services and aliases of other projects on the asker's networks.
-- Where nothing is found so, Swarm's name of a service, `shop_web`, is a short name of it, too.
+- A service is visible to clients that share a Compose network with it. One without a network (no
+  endpoints, or host networking) is visible to its project. Its name resolves to its VIP if it has
+  one, and otherwise to its endpoints.
+- `tasks.` before a service name resolves to all served endpoints. A slot number resolves to that
+  replica even before it is ready, because members of a clustered service discover each other
+  first; but not on a dead node while other replicas are served.
+- In a canary update, each revision's addresses come first in proportion to its traffic share. For
+  the host itself, whose proxies pick an address at random, addresses are repeated instead.
+- An alias (`aliases`, `container_name`) is another name of a service in its project, for clients
+  on the alias's network. A link is another name of a service for one client.
+- A short name is looked up in the client's project and then in the zone. A name that the project
+  lacks is looked up among services and aliases of other projects on the client's networks.
+- If that finds nothing, the Swarm-style name, `shop_web`, also works as a short name.
 - `node/core/usable_endpoints.py` decides which endpoints are served.
 
-A result names the *keys* that it was looked up by; `update` returns the keys whose answers may have
-changed. So a cache learns what to drop, also for names that did not exist.
+A result lists the *keys* that it was looked up by, and `update` returns the keys that changed. The
+cache uses them for invalidation, including for names that did not exist.
 """
 
 from __future__ import annotations
@@ -51,7 +50,7 @@ from dray.node.dns.core.names import (
 
 __all__ = ["NODE_ASKER", "Asker", "Change", "Considered", "Found", "Srv", "Zone", "ZoneConfig"]
 
-ASKERS_MAX: Final = 1_024  # that are shared; more than a node has services
+ASKERS_MAX: Final = 1_024  # interned client identities; more than a node has services
 ANOTHER_NETWORK: Final = "another network"  # the reason of `select` for what the asker cannot see
 
 
@@ -71,13 +70,13 @@ class ZoneConfig:
 
 @dataclass(frozen=True, slots=True)
 class Asker:
-    """On whose behalf a name is looked up. The containers of one service are the same asker.
+    """A DNS client's identity. All containers of one service have the same one.
 
     Attributes:
-        project: The project that short names belong to; empty: there are none.
-        networks: Full names of the Compose networks that it is on; None: it sees all of them.
-        links: (alias, service) pairs, sorted.
-        has_servers: It has other name servers as well: it asks those for what is not the cluster's.
+        project: The project that short names resolve in; empty: no short names.
+        networks: Full names of its Compose networks; None: it sees all of them.
+        links: Sorted (alias, service) pairs.
+        has_servers: It has its own name servers, which resolve names outside the cluster.
     """
 
     project: str = ""
@@ -87,7 +86,7 @@ class Asker:
 
 
 NODE_ASKER: Final = Asker()
-"""The machine itself, and containers on its network stack: full names only, all networks."""
+"""The host, and containers with host networking: full names only, all networks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +101,7 @@ class Srv:
 
 @dataclass(frozen=True, slots=True)
 class Considered:
-    """A service that a lookup came upon, and what was chosen of its endpoints.
+    """A service that a lookup matched, and the selection among its endpoints.
 
     Attributes:
         service: The service.
@@ -117,19 +116,19 @@ class Considered:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What is at a name.
+    """The result of a lookup.
 
     Attributes:
-        keys: By which it was looked up.
-        is_ours: The zone answers for this name, be it that it does not exist.
-        exists: The name exists for the asker.
-        name: The name in full, as it was understood.
-        addresses: IPv4 and IPv6 addresses, each once, unless the machine itself asks.
-        turns: Addresses by how often each is to come first; empty: as often as the others.
-        ports: Service records.
-        pointers: Names that a reverse name points to.
-        considered: The services that were looked at.
-        is_node: It is about a node. Nothing tells when that changes: keep it a second at most.
+        keys: The zone keys that it was looked up by.
+        is_ours: The zone is authoritative for the name, even if it does not exist.
+        exists: The name exists for this client.
+        name: The fully qualified name that matched.
+        addresses: IPv4 and IPv6 addresses; unique, unless the client is the host.
+        turns: Addresses, repeated by how often each should come first; empty: equal weights.
+        ports: SRV records.
+        pointers: PTR targets.
+        considered: The services that matched.
+        is_node: The name is a node's. No key invalidates it, so cache it for at most a second.
     """
 
     keys: frozenset[str] = frozenset()
@@ -145,13 +144,13 @@ class Found:
 
     @property
     def is_last_resort(self) -> bool:
-        """Whether what is served is not ready, for want of anything better."""
-        return any(each.selection.is_last_resort and not each.vip for each in self.considered)
+        """Whether unready endpoints are served because there are no better ones."""
+        return any(match.selection.is_last_resort and not match.vip for match in self.considered)
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What a newer view changed.
+    """The changes that a newer view brought.
 
     Attributes:
         keys: Keys whose answers may have changed.
@@ -183,10 +182,10 @@ class Zone:
         self._index = Index()
         self.view: FactView | None = None
         self._nodes: _Nodes | None = None
-        self._own: dict[ServiceKey, dict[str, Asker]] = {}
+        self._local_clients: dict[ServiceKey, dict[str, Asker]] = {}
 
     def update(self, view: FactView) -> Change:
-        """Take over a newer view at once."""
+        """Apply all changes of a newer view."""
         return self.take(view, self.changed(view))
 
     def changed(self, view: FactView) -> tuple[ServiceKey, ...]:
@@ -198,9 +197,9 @@ class Zone:
         return tuple(changed)
 
     def take(self, view: FactView, services: Iterable[ServiceKey]) -> Change:
-        """Take over some services of a newer view; the others stay as they were.
+        """Apply the changes of some services from a newer view, leaving the others as they are.
 
-        Once a view was begun, all that `changed` named for it have to follow.
+        The caller must eventually apply every service that `changed` returned for the view.
         """
         self.view = view
         keys: set[str] = set()
@@ -212,12 +211,16 @@ class Zone:
         return Change(frozenset(keys), are_clients_changed)
 
     def refresh_nodes(self) -> None:
-        """Read the members again when next one is asked for; views do not tell who changed."""
+        """Invalidate the node name cache; views do not report which members changed."""
         self._nodes = None
 
     def own_askers(self) -> dict[str, Asker]:
-        """Return who asks from which address, as far as this node's published endpoints tell."""
-        return {address: asker for own in self._own.values() for address, asker in own.items()}
+        """Return the client identity for each address of this node's published endpoints."""
+        return {
+            address: asker
+            for clients in self._local_clients.values()
+            for address, asker in clients.items()
+        }
 
     def has_project(self, project: str) -> bool:
         """Return whether any service of a project is published."""
@@ -229,7 +232,7 @@ class Zone:
         return entry.networks if entry is not None else None
 
     def find(self, labels: Labels, asker: Asker) -> Found:
-        """Return what is at a name for an asker.
+        """Look up a name for a client.
 
         Args:
             labels: The name, absolute; a short name is one that is outside of the zone and that the
@@ -239,22 +242,22 @@ class Zone:
         found = self._find(labels, asker, self._lookup)
         if found.exists or not asker.project or not any("_" in label for label in labels):
             return found
-        in_stack = self._find(labels, asker, self._lookup_in_stack)
-        told = in_stack if in_stack.exists else found
-        return dataclasses.replace(told, keys=found.keys | in_stack.keys)
+        in_stack = self._find(labels, asker, self._lookup_swarm_name)
+        result = in_stack if in_stack.exists else found
+        return dataclasses.replace(result, keys=found.keys | in_stack.keys)
 
     def _find(self, labels: Labels, asker: Asker, lookup: _Lookup) -> Found:
         inside = below_zone(labels)
         if inside is not None:
-            return self._inside(inside, labels, asker, lookup)
+            return self._find_in_zone(inside, labels, asker, lookup)
         address = reverse_address(labels)
         if address is not None:
-            return self._reverse(address, labels, asker)
+            return self._find_reverse(address, labels, asker)
         keys: frozenset[str] = frozenset()
         if asker.project and labels:
             for short in ((*labels, asker.project), labels):
                 if len(short) > 1:
-                    found = self._inside(short, labels, asker, lookup)
+                    found = self._find_in_zone(short, labels, asker, lookup)
                     if found.exists:
                         return found
                     keys |= found.keys
@@ -263,7 +266,7 @@ class Zone:
     # ---- following the view
 
     def _replace(self, service: ServiceKey, view: FactView) -> tuple[set[str], bool]:
-        """Take over one service; return its keys before and after, and whether clients changed."""
+        """Update one service; return its old and new keys, and whether local clients changed."""
         entry = entry_of(view, service)
         before = self._index.take(service) if entry is None else self._index.put(entry)
         if entry == before:
@@ -271,22 +274,22 @@ class Zone:
         keys = set(before.keys()) if before is not None else set()
         if entry is not None:
             keys.update(entry.keys())
-        own = self._askers(entry) if entry is not None else {}
-        old = self._own.pop(service, {})
-        if own:
-            self._own[service] = own
-        return keys, own != old
+        clients = self._askers(entry) if entry is not None else {}
+        old = self._local_clients.pop(service, {})
+        if clients:
+            self._local_clients[service] = clients
+        return keys, clients != old
 
     def _askers(self, entry: Entry) -> dict[str, Asker]:
-        found: dict[str, Asker] = {}
+        clients: dict[str, Asker] = {}
         for view in entry.endpoints:
-            # On the machine's own stack it has the machine's address, which others have as well.
+            # With host networking an endpoint shares the host's address with other clients.
             if view.node_id == self._node_id and view.endpoint.networks:
                 asker = _asker(entry.key.project, view.endpoint.networks)
                 for address in (view.endpoint.address, view.endpoint.address6):
                     if address:
-                        found[address] = asker
-        return found
+                        clients[address] = asker
+        return clients
 
     def _members(self) -> _Nodes:
         if self._nodes is None:
@@ -300,10 +303,10 @@ class Zone:
             self._nodes = _Nodes(by_name, by_address)
         return self._nodes
 
-    # ---- finding
+    # ---- lookups
 
-    def _inside(self, inside: Labels, labels: Labels, asker: Asker, lookup: _Lookup) -> Found:
-        """Return what is at a name of the zone; `inside`: its labels before the zone's own."""
+    def _find_in_zone(self, inside: Labels, labels: Labels, asker: Asker, lookup: _Lookup) -> Found:
+        """Look up a name in the zone; `inside` is its labels without the zone suffix."""
         if any("." in label for label in inside):
             return Found(exists=False, name=labels)
         if not inside or inside in ((NODE,), (asker.project,)):
@@ -315,76 +318,80 @@ class Zone:
             member = self._members().by_name.get(inside[0])
             if member is not None:
                 return Found(name=name, addresses=(member.address,), is_node=True)
-        found = self._in_project(inside[:-1], inside[-1], asker, lookup)
+        found = self._find_in_project(inside[:-1], inside[-1], asker, lookup)
         return dataclasses.replace(found, name=name, is_node=inside[-1] == NODE)
 
-    def _in_project(self, parts: Labels, project: str, asker: Asker, lookup: _Lookup) -> Found:
-        """Return what is at a name of a project; a service's own name comes before any prefix."""
+    def _find_in_project(self, parts: Labels, project: str, asker: Asker, lookup: _Lookup) -> Found:
+        """Look up a name in a project; an exact service name wins over any prefix."""
         keys: set[str] = set()
         text = ".".join(parts)
         entries = lookup(text, project, asker, keys)
         if entries:
-            return _service_found(entries, text, asker, keys)
+            return _service_result(entries, text, asker, keys)
         text = ".".join(parts[1:])
         if text and (parts[0] == TASKS or parts[0].isdecimal()):
             entries = lookup(text, project, asker, keys)
             if entries and parts[0] == TASKS:
-                return _tasks_found(entries, text, asker, keys)
+                return _tasks_result(entries, text, asker, keys)
             if entries:
-                return _slot_found(entries, text, int(parts[0]), asker, keys)
+                return _slot_result(entries, text, int(parts[0]), asker, keys)
         text = ".".join(parts[2:])
         if text and parts[0].startswith("_") and parts[1].startswith("_"):
             entries = lookup(text, project, asker, keys)
-            return _ports_found(entries, text, (parts[0][1:], parts[1][1:]), asker, keys)
+            return _srv_result(entries, text, (parts[0][1:], parts[1][1:]), asker, keys)
         return Found(frozenset(keys), exists=False)
 
     def _lookup(self, text: str, project: str, asker: Asker, keys: set[str]) -> list[Entry]:
-        """Return the services that are called so in a project, for the asker; add the keys."""
+        """Return the services with this name in a project that the client sees; add the keys."""
         keys.add(name_key(text, project))
         if project != asker.project:
-            return [e for e in self._index.named(project, text) if _is_called(e, text, asker)]
+            return [e for e in self._index.named(project, text) if _is_name_visible(e, text, asker)]
         for alias, service in asker.links:
             if text in service_texts(alias):
                 keys.add(name_key(service.service.lower(), service.project))
                 linked = self._index.services.get(service)
-                if linked is not None and _is_seen(linked, asker):
+                if linked is not None and _is_visible(linked, asker):
                     return [linked]
-        found = [e for e in self._index.named(project, text) if _is_called(e, text, asker)]
-        if found:
-            return found
+        entries = [e for e in self._index.named(project, text) if _is_name_visible(e, text, asker)]
+        if entries:
+            return entries
         keys.add(alias_key(text))
         others: dict[ServiceKey, Entry] = {}
         for network in asker.networks or ():
             others.update((entry.key, entry) for entry in self._index.on_network(network, text))
         return [others[key] for key in sorted(others)]
 
-    def _lookup_in_stack(
+    def _lookup_swarm_name(
         self, text: str, project: str, asker: Asker, keys: set[str]
     ) -> list[Entry]:
-        """Return the service that Swarm would call so; add the keys.
+        """Return the service with this Swarm-style name; add the keys.
 
-        Of several readings, one of the asker's project wins, then the shortest project.
+        If the name is ambiguous, the client's project wins, then the shortest project name.
         """
-        found: list[Entry] = []
+        entries: list[Entry] = []
         for owner, service in stack_names(text) if project == asker.project else ():
             keys.add(name_key(service, owner))
-            found += [
+            entries += [
                 entry
                 for entry in self._index.named(owner, service)
-                if service in entry.texts and _is_seen(entry, asker)
+                if service in entry.texts and _is_visible(entry, asker)
             ]
-        return sorted(found, key=lambda entry: entry.key.project != asker.project)[:1]
+        return sorted(entries, key=lambda entry: entry.key.project != asker.project)[:1]
 
-    def _reverse(self, address: str, labels: Labels, asker: Asker) -> Found:
+    def _find_reverse(self, address: str, labels: Labels, asker: Asker) -> Found:
         """Return the names that an address has."""
         keys = frozenset((address_key(address),))
         names: list[Labels] = []
         for entry in self._index.at(address):
             project, service = entry.key.project, entry.key.service
             is_own = entry.vip == address or _has_static(entry, address, asker)
-            if is_own and _is_seen(entry, asker):
+            if is_own and _is_visible(entry, asker):
                 names.append(service_name(project, service))
-            seen = _chosen(entry, entry.endpoints, asker) if _is_seen(entry, asker) else None
+            seen = (
+                _select_endpoints(entry, entry.endpoints, asker)
+                if _is_visible(entry, asker)
+                else None
+            )
             for judged in seen.judged if seen is not None else ():
                 endpoint = judged.view.endpoint
                 is_there = address in (endpoint.address, endpoint.address6)
@@ -402,26 +409,26 @@ class Zone:
 
 
 def _rank(member: Member) -> tuple[bool, int]:
-    """Return what decides between two members of one name or address: the greater is right."""
+    """Rank members that share a name or address: the greater wins."""
     return (member.state is not MemberState.DEAD, member.life)
 
 
 @functools.lru_cache(ASKERS_MAX)
 def _asker(project: str, networks: tuple[str, ...]) -> Asker:
-    """Return the asker that a container on these networks is; equal ones are one value."""
+    """Return the interned identity of a container on these networks."""
     return Asker(project, frozenset(networks))
 
 
 def _has_static(entry: Entry, address: str, asker: Asker) -> bool:
-    """Return whether a file names an address for a service on a network that an asker is on."""
+    """Return whether `address` is a service's static address on one of the client's networks."""
     return any(
-        own == address and (asker.networks is None or network in asker.networks)
-        for network, own in entry.static
+        static_address == address and (asker.networks is None or network in asker.networks)
+        for network, static_address in entry.static
     )
 
 
-def _is_seen(entry: Entry, asker: Asker) -> bool:
-    """Return whether an asker may know of a service at all."""
+def _is_visible(entry: Entry, asker: Asker) -> bool:
+    """Return whether a service is visible to a client."""
     if asker.networks is None:
         return True
     if not entry.networks:
@@ -429,21 +436,21 @@ def _is_seen(entry: Entry, asker: Asker) -> bool:
     return not asker.networks.isdisjoint(entry.networks)
 
 
-def _is_called(entry: Entry, text: str, asker: Asker) -> bool:
-    """Return whether a service that has this name or alias somewhere has it for the asker."""
+def _is_name_visible(entry: Entry, text: str, asker: Asker) -> bool:
+    """Return whether a service's name or alias is visible to a client."""
     if text in entry.texts:
-        return _is_seen(entry, asker)
+        return _is_visible(entry, asker)
     if asker.networks is None:
         return True
     return any((network, text) in entry.aliases for network in asker.networks)
 
 
-def _chosen(entry: Entry, views: Iterable[EndpointView], asker: Asker) -> Selection:
-    """Return which endpoints of a service that an asker sees are served to it."""
+def _select_endpoints(entry: Entry, views: Iterable[EndpointView], asker: Asker) -> Selection:
+    """Select the endpoints of a service that are served to a client."""
     return select(views, asker.networks if entry.networks else None)
 
 
-def _views(entry: Entry, text: str, asker: Asker) -> tuple[EndpointView, ...]:
+def _endpoints_for_name(entry: Entry, text: str, asker: Asker) -> tuple[EndpointView, ...]:
     """Return the endpoints that a name of a service stands for; those of an alias that have it."""
     if text in entry.texts or text not in entry.names():
         return entry.endpoints
@@ -462,78 +469,92 @@ def _addresses(views: Iterable[EndpointView]) -> list[str]:
     return [a for view in views for a in (view.endpoint.address, view.endpoint.address6) if a]
 
 
-def _service_found(entries: list[Entry], text: str, asker: Asker, keys: set[str]) -> Found:
+def _service_result(entries: list[Entry], text: str, asker: Asker, keys: set[str]) -> Found:
     considered = [
-        Considered(entry.key, entry.vip, _chosen(entry, _views(entry, text, asker), asker))
+        Considered(
+            entry.key,
+            entry.vip,
+            _select_endpoints(entry, _endpoints_for_name(entry, text, asker), asker),
+        )
         for entry in entries
     ]
     addresses: list[str] = []
-    for each in considered:
-        addresses += [each.vip] if each.vip else _addresses(weighted(each.selection.used))
+    for match in considered:
+        addresses += [match.vip] if match.vip else _addresses(weighted(match.selection.used))
     return _found(keys, addresses, considered)
 
 
-def _tasks_found(entries: list[Entry], text: str, asker: Asker, keys: set[str]) -> Found:
+def _tasks_result(entries: list[Entry], text: str, asker: Asker, keys: set[str]) -> Found:
     considered = [
-        Considered(entry.key, "", _chosen(entry, _views(entry, text, asker), asker))
+        Considered(
+            entry.key, "", _select_endpoints(entry, _endpoints_for_name(entry, text, asker), asker)
+        )
         for entry in entries
     ]
-    addresses = [a for each in considered for a in _addresses(weighted(each.selection.used))]
+    addresses = [a for match in considered for a in _addresses(weighted(match.selection.used))]
     found = _found(keys, addresses, considered)
     if asker == NODE_ASKER and found.turns:
         return dataclasses.replace(found, addresses=found.turns, turns=())
     return found
 
 
-def _slot_found(entries: list[Entry], text: str, slot: int, asker: Asker, keys: set[str]) -> Found:
+def _slot_result(entries: list[Entry], text: str, slot: int, asker: Asker, keys: set[str]) -> Found:
     considered: list[Considered] = []
     for entry in entries:
-        views = _views(entry, text, asker)
-        own = _chosen(entry, (v for v in views if v.endpoint.slot.slot == slot), asker)
-        if any(judged.reason != ANOTHER_NETWORK for judged in own.judged):
+        views = _endpoints_for_name(entry, text, asker)
+        slot_selection = _select_endpoints(
+            entry, (v for v in views if v.endpoint.slot.slot == slot), asker
+        )
+        if any(judged.reason != ANOTHER_NETWORK for judged in slot_selection.judged):
             considered.append(
-                Considered(entry.key, "", _without_lost(own, _chosen(entry, views, asker)))
+                Considered(
+                    entry.key,
+                    "",
+                    _drop_if_node_lost(slot_selection, _select_endpoints(entry, views, asker)),
+                )
             )
     if not considered:
         return Found(frozenset(keys), exists=False)
-    addresses = [a for each in considered for a in _addresses(each.selection.used)]
+    addresses = [a for match in considered for a in _addresses(match.selection.used)]
     return _found(keys, addresses, considered)
 
 
-def _without_lost(own: Selection, whole: Selection) -> Selection:
+def _drop_if_node_lost(slot_selection: Selection, service_selection: Selection) -> Selection:
     """Return what is served of a slot: nothing on a dead node while others are served."""
-    is_lost = bool(own.used) and standing(own.used[0])[0] is Standing.LOST
-    if not is_lost or standing(whole.used[0])[0] is Standing.LOST:
-        return own
-    judged = tuple(dataclasses.replace(each, is_used=False) for each in own.judged)
+    is_lost = bool(slot_selection.used) and standing(slot_selection.used[0])[0] is Standing.LOST
+    if not is_lost or standing(service_selection.used[0])[0] is Standing.LOST:
+        return slot_selection
+    judged = tuple(
+        dataclasses.replace(judgement, is_used=False) for judgement in slot_selection.judged
+    )
     return Selection((), judged, is_last_resort=False)
 
 
-def _ports_found(
+def _srv_result(
     entries: list[Entry], text: str, port: tuple[str, str], asker: Asker, keys: set[str]
 ) -> Found:
     """Return the service records of a port, by (name, protocol)."""
-    found: list[Srv] = []
+    records: list[Srv] = []
     considered: list[Considered] = []
     for entry in entries:
-        selection = _chosen(entry, _views(entry, text, asker), asker)
+        selection = _select_endpoints(entry, _endpoints_for_name(entry, text, asker), asker)
         considered.append(Considered(entry.key, "", selection))
         for view in selection.used:
             endpoint = view.endpoint
             target = slot_name(entry.key.project, entry.key.service, endpoint.slot.slot)
-            found += [
-                Srv(each.number, target, endpoint.address, endpoint.address6)
-                for each in endpoint.ports
-                if (each.name.lower(), each.protocol) == port
+            records += [
+                Srv(endpoint_port.number, target, endpoint.address, endpoint.address6)
+                for endpoint_port in endpoint.ports
+                if (endpoint_port.name.lower(), endpoint_port.protocol) == port
             ]
-    exists = bool(found)
-    return Found(frozenset(keys), exists=exists, ports=tuple(found), considered=tuple(considered))
+    exists = bool(records)
+    return Found(frozenset(keys), exists=exists, ports=tuple(records), considered=tuple(considered))
 
 
 def _found(keys: set[str], addresses: list[str], considered: list[Considered]) -> Found:
     unique = tuple(dict.fromkeys(addresses))
     has_shares = any(
-        view.endpoint.share is not None for each in considered for view in each.selection.used
+        view.endpoint.share is not None for match in considered for view in match.selection.used
     )
     turns = tuple(addresses) if has_shares else ()
     return Found(frozenset(keys), addresses=unique, considered=tuple(considered), turns=turns)

@@ -129,7 +129,7 @@ class GossipService:
         view: FactView = FactStore().view()
         self._view = self._announced = view
         self._carryover = Carryover(view)
-        self._findings = _Snapshot()
+        self._snapshot = _Snapshot()
         self._evidence_number = 0
         self._late_s: deque[float] = deque(maxlen=LATENESS_KEPT)
         self._published: dict[str, bytes] = {}
@@ -164,7 +164,7 @@ class GossipService:
 
     def evidence(self) -> tuple[WitnessEvidence, ...]:
         """Return this node's own probe results, with their ages updated to now."""
-        findings = self._findings
+        findings = self._snapshot
         older_s = max(0.0, time.monotonic() - findings.at_s)
         return tuple(
             dataclasses.replace(
@@ -185,11 +185,11 @@ class GossipService:
 
     def faults(self) -> tuple[tuple[FaultKind, str], ...]:
         """Return what gossip finds wrong with this node, at most a second old."""
-        return self._findings.faults
+        return self._snapshot.faults
 
     def counted(self) -> dict[str, int]:
         """Return the counters since gossip last started, by name; for metrics."""
-        return self._findings.counted
+        return self._snapshot.counted
 
     def lateness_s(self) -> float:
         """Return the worst lag of the gossip loop in the last minute."""
@@ -224,7 +224,7 @@ class GossipService:
         else:
             assert len(self._published) < COMMANDS_MAX, "a node publishes few facts"
             self._published[name] = value
-        self._command(PublishFact(name, value))
+        self._send_command(PublishFact(name, value))
 
     def set_keyring(self, keys: Iterable[GossipKey]) -> None:
         """Seal with the primary one of these keys from now on, and open with all of them.
@@ -245,13 +245,13 @@ class GossipService:
     def join(self, seeds: Iterable[HostPort]) -> None:
         """Join gossip by these members' addresses; repeated until one answers."""
         self._seeds = tuple(Address(seed.host, seed.port) for seed in seeds)
-        self._command(Join(self._seeds))
+        self._send_command(Join(self._seeds))
 
     def remove(self, node_ids: Iterable[NodeId]) -> None:
         """Forget nodes that an operator removed permanently; they cannot rejoin."""
         node_ids = tuple(node_ids)
         self._removed = (*self._removed, *node_ids)[-COMMANDS_MAX:]
-        self._command(Remove(node_ids))
+        self._send_command(Remove(node_ids))
 
     async def withdrawn(self, service: ServiceKey) -> None:
         """Wait at most 1 s for the last change to a service's fact to be broadcast."""
@@ -261,7 +261,7 @@ class GossipService:
         """Tell the peers that this node leaves, wait until they were told, and stop."""
         if self._loop is None:
             return
-        self._command(Leave())
+        self._send_command(Leave())
         await self._wait_for_broadcast("")
         if self._loop is not None and self._stop is not None:
             self._loop.call_soon_threadsafe(self._stop.set)
@@ -368,7 +368,7 @@ class GossipService:
     # ---- in the gossip thread
 
     def _on_effect(self, effect: Effect) -> None:
-        """Take news from the core."""
+        """Handle a notification from the core."""
         if isinstance(effect, ViewChanged | EvidenceChanged):
             self._publish_snapshot(effect)
         elif isinstance(effect, FactRefused):
@@ -384,7 +384,7 @@ class GossipService:
             )
 
     def _publish_snapshot(self, effect: ViewChanged | EvidenceChanged | None = None) -> None:
-        """Put new values where the daemon's loop reads them, and wake who waits for them."""
+        """Store new snapshots for the daemon's loop, and wake its waiters."""
         assert self._core is not None, "only a core has news"
         assert self._daemon_loop is not None, "it runs, so somebody runs it"
         stored, now_s = self._core.view(), time.monotonic()
@@ -395,7 +395,7 @@ class GossipService:
         if has_expired or isinstance(effect, ViewChanged):
             self._announced = self._view
         if not isinstance(effect, ViewChanged):
-            self._findings = _Snapshot(
+            self._snapshot = _Snapshot(
                 now_s,
                 self._core.evidence(now_s),
                 self._core.faults(now_s),
@@ -408,7 +408,7 @@ class GossipService:
             self._daemon_loop.call_soon_threadsafe(self._wake)
 
     def _on_bug(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
-        """Take a callback's exception: the run ends, and the supervisor starts another."""
+        """Handle an exception in a callback: end the run, so that the supervisor restarts it."""
         error = context.get("exception")
         if self._failure is None:
             text = str(context.get("message"))
@@ -423,8 +423,8 @@ class GossipService:
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
-    def _command(self, event: Event) -> None:
-        """Give the core a command, if it runs; a start repeats what still holds."""
+    def _send_command(self, event: Event) -> None:
+        """Send a command to the core if it is running; the next start replays the state."""
         loop = self._loop
         if loop is not None:
             loop.call_soon_threadsafe(self._handle, event)
@@ -436,12 +436,12 @@ class GossipService:
     async def _wait_for_broadcast(self, name: str) -> None:
         end_s = time.monotonic() + SPREAD_S
         while self._loop is not None and time.monotonic() < end_s:
-            if not await self._asked(lambda core: core.is_spreading(name)):
+            if not await self._query_core(lambda core: core.is_spreading(name)):
                 return
             await asyncio.sleep(LOOK_AGAIN_S)
 
-    async def _asked(self, question: Callable[[Core], T]) -> T | None:
-        """Return what the core answers in its own thread; None when it stops meanwhile."""
+    async def _query_core(self, question: Callable[[Core], T]) -> T | None:
+        """Run a query on the core in its thread; return None if the core is not running."""
         loop, core = self._loop, self._core
         if loop is None or core is None:
             return None

@@ -1,4 +1,4 @@
-"""Gossip's sockets and connections, and the priority of its thread."""
+"""Opens gossip's UDP and TCP sockets, sends TCP probes and raises the thread's priority."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ __all__ = [
     "write_message",
 ]
 
-# Connects that the kernel accepts for a daemon that stands still: each witness's, once a second,
-# for eight minutes. Linux takes no more than 4,096 unless net.core.somaxconn says so.
+# Connections that the kernel accepts while the daemon is stalled: one a second from each witness,
+# for eight minutes. Linux caps it at net.core.somaxconn, 4,096 by default.
 BACKLOG: Final = 4_096
 NICENESS: Final = -10
 PIECE_BYTES: Final = 65_536
@@ -56,7 +56,7 @@ def bind(address: Address, *, is_sealed: bool) -> socket.socket:
     bound = socket.socket(_family(address), socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     with contextlib.suppress(OSError):
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
-    return _bound(bound, address)
+    return _bind_or_close(bound, address)
 
 
 def listen(address: Address) -> socket.socket:
@@ -67,7 +67,7 @@ def listen(address: Address) -> socket.socket:
     """
     listening = socket.socket(_family(address), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    _bound(listening, address)
+    _bind_or_close(listening, address)
     listening.listen(BACKLOG)
     return listening
 
@@ -76,20 +76,20 @@ def _family(address: Address) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in address.host else socket.AF_INET
 
 
-def _bound(made: socket.socket, address: Address) -> socket.socket:
+def _bind_or_close(unbound: socket.socket, address: Address) -> socket.socket:
     try:
-        made.bind((address.host, address.port))
+        unbound.bind((address.host, address.port))
     except OSError as error:
-        made.close()
+        unbound.close()
         raise Unavailable(
             f"gossip cannot bind {address.host} port {address.port}: {error.strerror}",
             hint="is another daemon running, or does the address belong to another machine?",
         ) from error
-    return made
+    return unbound
 
 
 async def write_message(connection: socket.socket, data: bytes) -> None:
-    """Send one message behind its length."""
+    """Send one length-prefixed message."""
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     await asyncio.get_running_loop().sock_sendall(connection, _LENGTH.pack(len(data)) + data)
 
@@ -117,7 +117,7 @@ async def _read(connection: socket.socket, size: int) -> bytes:
 
 
 async def probe(to: Address, data: bytes, deadline_s: float) -> tuple[ReachKind, bytes]:
-    """Connect, send a message, and return what came of it and the answer if there was one."""
+    """Connect and send a message; return the probe result and the response, if any."""
     reach = ReachKind.SILENT
     connecting = socket.socket(_family(to), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     try:

@@ -113,7 +113,7 @@ NO_FACTS: Final = NodeFacts(0, {}, 0, 0, 0)
 
 @functools.lru_cache(CACHE_ITEMS_MAX)
 def bucket_of(node_id: NodeId) -> int:
-    """Return which of the digests a member belongs to."""
+    """Return the digest bucket of a member."""
     return id_bytes(node_id)[0] * BUCKETS // 256
 
 
@@ -160,7 +160,7 @@ def _precedence(fact: Fact) -> tuple[FactVersion, bool, bytes]:
 
 @dataclass(frozen=True, slots=True)
 class _Change:
-    """Which services changed with one view, and whether all that happened was that some grew."""
+    """The services that changed in one view, and whether the change only added endpoints."""
 
     sequence: int
     services: frozenset[ServiceKey]
@@ -366,7 +366,7 @@ class FactStore:
                 touched = self._services_on(member.node_id)
         else:
             touched = self._services_on(member.node_id)
-            self._remove_from_digest(before)
+            self._uncount(before)
             self._members.put(member.node_id, member)
             if self.facts_of(member.node_id).life < member.life:
                 self._drop_facts(member.node_id)
@@ -378,7 +378,7 @@ class FactStore:
         member = self._members.get(node_id)
         if member is None:
             return
-        self._remove_from_digest(member)
+        self._uncount(member)
         touched = self._drop_facts(node_id)
         self._members.drop(node_id)
         self._record_change(touched)
@@ -401,7 +401,7 @@ class FactStore:
         new = _with_fact(NO_FACTS if is_new_life else known, old, fact)
         if new.size_bytes > RECEIVED_BYTES_MAX or new.living > FACTS_PER_NODE_MAX:
             return Merge.REFUSED
-        self._remove_from_digest(member)
+        self._uncount(member)
         touched = self._drop_facts(node_id) if is_new_life else set()
         self._facts.put(node_id, new)
         indexed, only_adds = self._index_service(fact)
@@ -425,7 +425,7 @@ class FactStore:
             self.bucket_digests[bucket_of(member.node_id)] ^= contribution
             self.digest ^= contribution
 
-    _remove_from_digest = _count
+    _uncount = _count
 
     def _services_on(self, node_id: NodeId) -> set[ServiceKey]:
         """Return the services that a node publishes."""

@@ -288,7 +288,7 @@ def pull_entries(store: FactStore, after: NodeId | None) -> Pull:
 
 
 def answer_pull(store: FactStore, message: Pull) -> tuple[PullAnswer, list[bytes]]:
-    """Return one chunk of what the sender of a pull lacks, and how far it goes."""
+    """Return one chunk of the state that a pulling peer lacks, and the last id it covers."""
     theirs = {entry.node_id: entry for entry in message.entries}
     items: list[bytes] = []
     size_bytes = 0

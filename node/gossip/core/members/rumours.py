@@ -45,7 +45,7 @@ _PRESENT_STATES: Final = frozenset((MemberState.ALIVE, MemberState.SUSPECT, Memb
 
 @dataclass(frozen=True, slots=True)
 class Rumour:
-    """What is said of a member.
+    """A claim about a member's state.
 
     Attributes:
         node_id: The member.

@@ -118,7 +118,7 @@ def encode(
 
 @functools.lru_cache(SIGNED_KEPT)
 def _encode_header(tag: bytes, sender: Sender) -> tuple[bytes, bytes]:
-    """Return the header of a sender's datagrams, and the sender as it follows."""
+    """Return the encoded datagram header and sender block of a sender."""
     header = Writer()
     header.fixed(FORM, 1)
     header.raw(tag)
