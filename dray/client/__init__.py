@@ -1,4 +1,4 @@
-"""The client library: what other programs import to talk to a cluster."""
+"""The Python client library for a cluster's gRPC API, in asyncio and blocking forms."""
 
 from dray.client.channels import ClientLimits
 from dray.client.client import Client, Write

@@ -1,4 +1,4 @@
-"""What all calls of a client share: channels, headers, and the id of the cluster."""
+"""Holds the state that all client calls share: channels, request headers and the cluster id."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ __all__ = ["ClientCore"]
 
 
 class ClientCore:
-    """The parts of a client that are no calls.
+    """Base class of the client: connections and headers, without the API calls.
 
     Attributes:
-        channels: The schedulers.
-        cluster_id: The cluster that answered first; None: none has yet.
+        channels: The gRPC channels to the schedulers.
+        cluster_id: The cluster that responded first; None before any response.
         clock: Measures the time and waits.
         rng: Draws jitter.
-        ids: Makes ids of calls.
+        ids: Generates request ids.
     """
 
     def __init__(
@@ -47,14 +47,14 @@ class ClientCore:
         Args:
             hosts: Schedulers, tried in turn; any of them serves everything.
             tls: Certificates, or None for plain text.
-            insecure: Allow plain text beyond this machine.
-            limits: How long to wait.
+            insecure: Allow plain text beyond this host.
+            limits: Timeouts.
             clock: Measures the time and waits.
-            rng: Draws the jitter of repeated calls.
-            for_task: The task that the client, which is a node, makes all calls for.
+            rng: Draws the jitter of retries.
+            for_task: The task on whose behalf a node makes all calls.
 
         Raises:
-            FailedPrecondition: Plain text to another machine without `insecure`.
+            FailedPrecondition: Plain text to another host without `insecure`.
         """
         self.clock = clock or SystemClock()
         self.rng = rng or random.Random(secrets.randbits(64))
@@ -78,18 +78,18 @@ class ClientCore:
         await self.close()
 
     async def close(self) -> None:
-        """End all connections and calls; twice is harmless."""
+        """Close all connections and cancel all calls. Idempotent."""
         await self.channels.close()
 
     def header(self) -> types_pb2.RequestHeader:
-        """Return what every request begins with: the cluster that is meant, once it is known."""
+        """Return the header of a request, with the cluster id once it is known."""
         known = id_bytes(self.cluster_id) if self.cluster_id else b""
         return types_pb2.RequestHeader(
             cluster_id=known, version=__version__, for_task=self._for_task
         )
 
     def note(self, header: views.ResponseHeader | None) -> None:
-        """Remember which cluster answered first: a later reply of another one is an error."""
+        """Record the cluster id of the first response; raise if a later one differs."""
         if header is None or header.cluster_id is None:
             return
         if self.cluster_id is None:

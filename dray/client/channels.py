@@ -1,9 +1,8 @@
-"""Chooses the scheduler that is asked, with deadlines, and repeats failed calls.
+"""Sends RPCs to a scheduler, with timeouts, retries and failover to the next scheduler.
 
-Any scheduler serves the whole API, so one is asked until it fails, then the next. A read is simply
-asked again. A write carries a `request_id` that is the same in every attempt, so a scheduler that
-has carried it out answers with the first result: it is repeated as well, also when its outcome is
-not known.
+Every scheduler serves the whole API, so one is used until it fails. Reads are simply retried. A
+write carries the same `request_id` in every attempt, and a scheduler that has already applied it
+returns the first result. So writes are retried too, even when their outcome is unknown.
 """
 
 from __future__ import annotations
@@ -31,20 +30,21 @@ Q = TypeVar("Q", bound=Message)
 A = TypeVar("A", bound=Message)
 
 _SERVICE: Final = "/dray.api.v1.ClusterService/"
-_PAUSE: Final = Backoff(first_s=0.05, max_s=1.0)
+_RETRY_BACKOFF: Final = Backoff(first_s=0.05, max_s=1.0)
 
 
 @dataclass(frozen=True, slots=True)
 class ClientLimits:
-    """How long to wait for a cluster.
+    """The timeouts of a client.
 
     Attributes:
-        call_s: One call, over all schedulers and attempts. Longer rides out an election.
-        attempt_s: One attempt at one scheduler. Shorter finds a silent one sooner; too short gives
-            up on a busy one.
-        unreachable_s: How long a connection may take, and in place of `call_s` while no scheduler
-            has ever been there for this client: the address is more likely wrong than everything
-            down. Each scheduler is tried once at least.
+        call_s: Timeout of one call, over all schedulers and attempts. A longer one outlasts a
+            leader election.
+        attempt_s: Timeout of one attempt. A shorter one detects a hung scheduler sooner; too short
+            gives up on a busy one.
+        unreachable_s: Connect timeout. It also replaces `call_s` until a scheduler has responded
+            once, since a wrong address is likelier than a full outage. Each scheduler is tried at
+            least once.
     """
 
     call_s: float = 30.0
@@ -76,7 +76,7 @@ class Channels:
         """Connect on first use.
 
         Raises:
-            FailedPrecondition: Plain text to another machine without `insecure`.
+            FailedPrecondition: Plain text to another host without `insecure`.
         """
         assert hosts, "a client without schedulers"
         self._hosts = tuple(hosts)
@@ -90,22 +90,22 @@ class Channels:
 
     @property
     def host(self) -> HostPort:
-        """The scheduler that is asked at the moment."""
+        """The scheduler that is currently in use."""
         return self._hosts[self._current]
 
     async def unary(
         self, method: str, request: Message, reply_type: type[A], *, is_write: bool
     ) -> A:
-        """Make one call, on as many schedulers as it takes.
+        """Make a unary call, retrying on other schedulers as needed.
 
         Args:
             method: Its name.
-            request: What is asked; a write carries its `request_id`.
+            request: The request; a write carries its `request_id`.
             reply_type: Class of the reply.
-            is_write: Whether an attempt of unknown outcome is repeated through the request id.
+            is_write: Also retry an attempt of unknown outcome; the request id makes that safe.
 
         Raises:
-            DrayError: It was refused, or nobody answered in time.
+            DrayError: It was refused, or timed out.
         """
         said: DrayError | None = None
         attempt_s, duration_s = self._limits.attempt_s, self._limits.call_s
@@ -121,23 +121,27 @@ class Channels:
             except DrayError as error:
                 if isinstance(error, DeadlineExceeded):
                     if said is not None and timeout_s < attempt_s:
-                        raise said from error  # there was no time left to say it again
+                        raise said from error  # no time was left for a full attempt
                 else:
                     said = error
                 if self._is_unreachable(began_s, tried):
                     error.retryable = False
                 is_lost = is_write and error.code is ErrorCode.DATA_LOSS
-                raise (_retryable(error) if is_lost else error) from error.__cause__
+                raise (_as_retryable(error) if is_lost else error) from error.__cause__
 
         try:
             return await retry(
-                attempt, clock=self._clock, rng=self._rng, duration_s=duration_s, backoff=_PAUSE
+                attempt,
+                clock=self._clock,
+                rng=self._rng,
+                duration_s=duration_s,
+                backoff=_RETRY_BACKOFF,
             )
         except (Unavailable, DeadlineExceeded) as error:
-            raise self._nobody(error) from error
+            raise self._final_error(error) from error
 
     def _is_unreachable(self, began_s: float, tried: Set[int]) -> bool:
-        """Return whether no scheduler has ever answered, and each had its chance."""
+        """Return whether every scheduler was tried and none has ever responded."""
         is_late = self._clock.monotonic_s() - began_s >= self._limits.unreachable_s
         return is_late and not self._has_answered and len(tried) == len(self._channels)
 
@@ -149,22 +153,22 @@ class Channels:
         index = self._current
         call: Any = self._channels[index].unary_unary(
             _SERVICE + method,
-            request_serializer=_serialized,
+            request_serializer=_serialize,
             response_deserializer=reply_type.FromString,
         )
         try:
-            reply = await self._reply(call(request, timeout=timeout_s), index)
+            reply = await self._await_reply(call(request, timeout=timeout_s), index)
         except grpc.aio.AioRpcError as failure:
-            raise self._failed(failure, index) from failure
+            raise self._handle_failure(failure, index) from failure
         self._has_answered = True
         assert isinstance(reply, reply_type)
         return reply
 
-    async def _reply(self, call: Any, index: int) -> Any:
-        """Return a call's reply; a scheduler that was never there has less time to connect.
+    async def _await_reply(self, call: Any, index: int) -> Any:
+        """Await a call's reply, with a connect timeout until a scheduler has responded once.
 
         Raises:
-            DeadlineExceeded: No connection stands after `unreachable_s`.
+            DeadlineExceeded: Not connected after `unreachable_s`.
         """
         if self._has_answered:
             return await call
@@ -173,7 +177,7 @@ class Channels:
         def look() -> None:
             nonlocal is_silent
             if self._channels[index].get_state() is grpc.ChannelConnectivity.READY:
-                self._has_answered = True  # it is busy, or waits for others
+                self._has_answered = True  # connected, only slow
             else:
                 is_silent = True
                 call.cancel()
@@ -187,15 +191,15 @@ class Channels:
                 raise
             if index == self._current:
                 self.give_up()
-            raise _silent(self._hosts[index]) from None
+            raise _timeout_error(self._hosts[index]) from None
         finally:
             timer.cancel()
 
-    def _failed(self, failure: grpc.aio.AioRpcError, index: int) -> DrayError:
-        """Return what a failed call says, and turn to the next scheduler if that may be better."""
+    def _handle_failure(self, failure: grpc.aio.AioRpcError, index: int) -> DrayError:
+        """Convert a gRPC failure to a `DrayError`; fail over if it is retryable."""
         error = dray_error(failure, self._hosts[index])
         is_silent = error.code in (ErrorCode.UNAVAILABLE, ErrorCode.DEADLINE_EXCEEDED)
-        if _detail(failure) is not None or not is_silent:
+        if _error_detail(failure) is not None or not is_silent:
             self._has_answered = True
         if error.retryable and index == self._current:
             self.give_up()
@@ -204,7 +208,7 @@ class Channels:
     async def stream(
         self, method: str, request: Message, reply_type: type[A], timeout_s: float | None = None
     ) -> AsyncIterator[A]:
-        """Yield the replies of a call with one request, at one scheduler; not repeated.
+        """Yield the replies of a server-streaming call to one scheduler, without retries.
 
         Raises:
             DrayError: It was refused or ended.
@@ -212,7 +216,7 @@ class Channels:
         index = self._current
         open_call: Any = self._channels[index].unary_stream(
             _SERVICE + method,
-            request_serializer=_serialized,
+            request_serializer=_serialize,
             response_deserializer=reply_type.FromString,
         )
         call = open_call(request, timeout=timeout_s)
@@ -221,23 +225,23 @@ class Channels:
                 self._has_answered = True
                 yield reply
         except grpc.aio.AioRpcError as failure:
-            raise self._failed(failure, index) from failure
+            raise self._handle_failure(failure, index) from failure
         finally:
             call.cancel()
 
     async def exchange(
         self, method: str, requests: Sequence[Message], reply_type: type[A], size_s: float
     ) -> list[A]:
-        """Send many messages and return all that come back, on as many schedulers as it takes.
+        """Send all requests on a stream and return all replies, with retries and failover.
 
         Args:
             method: Name of the call, a write: its first message carries a `request_id`.
             requests: The messages.
             reply_type: Class of the replies.
-            size_s: Time that is given beside the usual one, for their size.
+            size_s: Extra timeout for the size of the messages.
 
         Raises:
-            DrayError: It was refused, or nobody answered in time.
+            DrayError: It was refused, or timed out.
         """
         duration_s = self._limits.call_s + size_s
 
@@ -248,48 +252,52 @@ class Channels:
             call = self.open(method, reply_type, is_reply_stream=True)
             try:
                 async with asyncio.timeout(left_s):
-                    return await _exchanged(call, requests)
+                    return await _send_and_collect(call, requests)
             except TimeoutError:
                 self.give_up()
-                raise _silent(self._hosts[index]) from None
+                raise _timeout_error(self._hosts[index]) from None
             except grpc.aio.AioRpcError as failure:
-                error = self._failed(failure, index)
+                error = self._handle_failure(failure, index)
                 is_lost = error.code is ErrorCode.DATA_LOSS
-                raise (_retryable(error) if is_lost else error) from failure
+                raise (_as_retryable(error) if is_lost else error) from failure
             finally:
                 call.cancel()
 
         try:
             return await retry(
-                attempt, clock=self._clock, rng=self._rng, duration_s=duration_s, backoff=_PAUSE
+                attempt,
+                clock=self._clock,
+                rng=self._rng,
+                duration_s=duration_s,
+                backoff=_RETRY_BACKOFF,
             )
         except (Unavailable, DeadlineExceeded) as error:
-            raise self._nobody(error) from error
+            raise self._final_error(error) from error
 
     def open(self, method: str, reply_type: type[A], *, is_reply_stream: bool) -> Any:
-        """Return a call with a stream of requests, at the scheduler in use."""
+        """Open a client-streaming call to the current scheduler."""
         channel = self._channels[self._current]
         make: Callable[..., Any] = (
             channel.stream_stream if is_reply_stream else channel.stream_unary
         )
         call = make(
             _SERVICE + method,
-            request_serializer=_serialized,
+            request_serializer=_serialize,
             response_deserializer=reply_type.FromString,
         )
         return call()
 
     def give_up(self) -> None:
-        """Ask the next scheduler from now on."""
+        """Fail over to the next scheduler."""
         self._current = (self._current + 1) % len(self._channels)
 
     async def close(self) -> None:
-        """End all connections and calls; twice is harmless."""
+        """Close all connections and cancel all calls. Idempotent."""
         self._is_closed = True
         for channel in self._channels:
             await channel.close()
 
-    def _nobody(self, error: DrayError) -> DrayError:
+    def _final_error(self, error: DrayError) -> DrayError:
         if self._has_answered:
             return error
         shown = ", ".join(map(str, self._hosts))
@@ -301,8 +309,8 @@ class Channels:
         )
 
 
-async def _exchanged(call: Any, requests: Sequence[Message]) -> list[Any]:
-    """Send messages until the other side has enough of them; return what it answers."""
+async def _send_and_collect(call: Any, requests: Sequence[Message]) -> list[Any]:
+    """Send requests until the server responds with its headers; return its replies."""
     enough = asyncio.create_task(call.initial_metadata())
     try:
         with contextlib.suppress(grpc.aio.UsageError, asyncio.InvalidStateError):
@@ -318,13 +326,13 @@ async def _exchanged(call: Any, requests: Sequence[Message]) -> list[Any]:
 
 
 def dray_error(failure: grpc.aio.AioRpcError, host: HostPort) -> DrayError:
-    """Return what a failed call says, with the scheduler that said it."""
-    detail = _detail(failure)
+    """Convert a gRPC failure to a `DrayError` that names the scheduler."""
+    detail = _error_detail(failure)
     error = error_from_proto(failure.code().value[0], failure.details() or "", detail)
     if detail is None and error.code is ErrorCode.UNAVAILABLE:
         return Unavailable(f"{host}: {error.message}", context={"scheduler": str(host)})
     if detail is None and error.code is ErrorCode.DEADLINE_EXCEEDED:
-        return _silent(host)
+        return _timeout_error(host)
     if detail is None and failure.code() is grpc.StatusCode.UNKNOWN:
         return InternalError(
             f"{host}: {error.message}",
@@ -340,23 +348,23 @@ def dray_error(failure: grpc.aio.AioRpcError, host: HostPort) -> DrayError:
     return DrayError(f"{host}: {error.code.name}", code=error.code) if is_plain else error
 
 
-def _silent(host: HostPort) -> DeadlineExceeded:
+def _timeout_error(host: HostPort) -> DeadlineExceeded:
     return DeadlineExceeded(f"{host} did not answer in time", context={"scheduler": str(host)})
 
 
-def _detail(failure: grpc.aio.AioRpcError) -> bytes | None:
-    """Return what a scheduler says of a refusal; None: it was not a scheduler that refused."""
+def _error_detail(failure: grpc.aio.AioRpcError) -> bytes | None:
+    """Return the `ErrorDetail` of a failure; None if no scheduler produced it."""
     for key, value in failure.trailing_metadata() or ():
         if key == ERROR_DETAIL_KEY and isinstance(value, bytes):
             return value
     return None
 
 
-def _retryable(error: DrayError) -> DrayError:
+def _as_retryable(error: DrayError) -> DrayError:
     return type(error)(
         error.message, code=error.code, retryable=True, hint=error.hint, context=error.context
     )
 
 
-def _serialized(message: Message) -> bytes:
+def _serialize(message: Message) -> bytes:
     return message.SerializeToString()

@@ -1,11 +1,11 @@
-"""The asyncio client of a cluster.
+"""Implements `Client`, the asyncio client of a cluster's API.
 
     async with Client([HostPort("10.0.0.1", 7400), HostPort("10.0.0.2", 7400)]) as client:
         reply = await client.list_tasks(project="shop")
 
-One method for each call of the users' API. Replies are the values of `dray.views`; a refusal is
-raised as the `DrayError` that the scheduler meant. Calls are made again on another scheduler when
-one fails (`channels`). Lists come whole, all pages as of one store revision.
+There is one method per RPC. Replies are dataclasses from `dray.views`; failures are raised as the
+scheduler's `DrayError`. Calls fail over to another scheduler (`channels`). List calls return all
+pages, as of one store revision.
 """
 
 from __future__ import annotations
@@ -32,20 +32,20 @@ if TYPE_CHECKING:
 __all__ = ["LIST_ITEMS_MAX", "Client", "Write"]
 
 LIST_ITEMS_MAX: Final = 1_000_000  # items of one list in memory; more: ask by project or node
-_LISTS_MAX: Final = 5  # how often a list is begun again because the store forgot its revision
-_LEAVES_S: Final = 0.001  # until a request has left, before its event loop is kept busy
+_LIST_ATTEMPTS_MAX: Final = 5  # attempts at a list whose revision gets compacted
+_SEND_DELAY_S: Final = 0.001  # lets a request go out before decoding blocks the event loop
 _V = TypeVar("_V")
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Write:
-    """How a write is made safe to repeat and safe against others.
+    """Options of a write: idempotency key, optimistic concurrency and dry run.
 
     Attributes:
-        request_id: The same for every try of one intent, also from another process; None: a new
-            one, which covers the tries that the client makes by itself.
-        if_revision: Carry it out only if the object still has this revision; 0: it must not exist;
-            None: whatever it is now.
+        request_id: Idempotency key, the same for every retry, also from another process; None: a
+            new one, which covers the client's own retries.
+        if_revision: Apply only if the object still has this revision; 0: it must not exist; None:
+            unconditionally.
         dry_run: Check and plan, change nothing.
     """
 
@@ -54,28 +54,28 @@ class Write:
     dry_run: bool = False
 
 
-_ANY: Final = Write()
+_DEFAULT_WRITE: Final = Write()
 
 
 class Client(StreamCalls, LargeCalls):
     """A client of one cluster.
 
-    For one event loop. Close it with `close`, or use it as a context.
+    Use it from one event loop. Close it with `close`, or use it as a context manager.
     """
 
     # --- the cluster ---
 
     async def get_cluster_info(self) -> views.GetClusterInfoResponse:
-        """Return which cluster this is, its ranges, limits and versions."""
+        """Return the cluster's id, address ranges, limits and versions."""
         return await self._ask(cluster_pb2.GetClusterInfoRequest(), views.GetClusterInfoResponse)
 
     async def update_cluster(
-        self, write: Write = _ANY, *, failover_delay_s: float | None = None
+        self, write: Write = _DEFAULT_WRITE, *, failover_delay_s: float | None = None
     ) -> views.UpdateClusterResponse:
-        """Change settings of the whole cluster.
+        """Change cluster-wide settings.
 
         Args:
-            write: How it is written.
+            write: Write options.
             failover_delay_s: How long a node must be down before its tasks are replaced; None:
                 unchanged.
         """
@@ -83,31 +83,33 @@ class Client(StreamCalls, LargeCalls):
         return await self._write(request, write, views.UpdateClusterResponse)
 
     async def get_status(self) -> views.GetStatusResponse:
-        """Return how the cluster is: leader, etcd, nodes by condition, the last round."""
+        """Return the status of the leader, etcd, the nodes and the last scheduling round."""
         return await self._ask(cluster_pb2.GetStatusRequest(), views.GetStatusResponse)
 
-    async def rotate_gossip_key(self, write: Write = _ANY) -> views.RotateGossipKeyResponse:
-        """Replace the primary key of gossip by a new one."""
+    async def rotate_gossip_key(
+        self, write: Write = _DEFAULT_WRITE
+    ) -> views.RotateGossipKeyResponse:
+        """Replace the primary gossip encryption key."""
         request = cluster_pb2.RotateGossipKeyRequest()
         return await self._write(request, write, views.RotateGossipKeyResponse)
 
-    # --- who takes part ---
+    # --- access control ---
 
     async def join(
         self,
         certificate_request: bytes,
-        write: Write = _ANY,
+        write: Write = _DEFAULT_WRITE,
         *,
         node_id: str = "",
         node_name: str = "",
     ) -> views.JoinResponse:
-        """Let this machine or person in. The client's certificate is a token's (`dray.access`).
+        """Join as a node or user, authenticated by a token's certificate (`dray.access`).
 
         Args:
             certificate_request: PKCS #10, in DER.
-            write: How it is written.
-            node_id: Id of the node; empty for a person.
-            node_name: Name of the machine; empty for a person.
+            write: Write options.
+            node_id: Id of the node; empty for a user.
+            node_name: Name of the node; empty for a user.
         """
         request = cluster_pb2.JoinRequest(
             certificate_request=certificate_request,
@@ -117,7 +119,7 @@ class Client(StreamCalls, LargeCalls):
         return await self._write(request, write, views.JoinResponse)
 
     async def renew_certificate(self, certificate_request: bytes) -> views.RenewCertificateResponse:
-        """Return a new certificate for whoever the client's present one is about."""
+        """Return a new certificate for the client's current identity."""
         request = cluster_pb2.RenewCertificateRequest(certificate_request=certificate_request)
         return await self._ask(request, views.RenewCertificateResponse)
 
@@ -125,21 +127,21 @@ class Client(StreamCalls, LargeCalls):
         self,
         certificate: bytes,
         kind: views.TokenKind,
-        write: Write = _ANY,
+        write: Write = _DEFAULT_WRITE,
         *,
         user: str = "",
         ttl_s: float | None = None,
         uses_max: int | None = None,
     ) -> views.CreateTokenResponse:
-        """Let machines or a person join with a token.
+        """Register a join token for nodes or a user.
 
         Args:
-            certificate: Of the token's own authority, PEM: `dray.access.token` makes it.
+            certificate: Certificate (PEM) of the per-token CA, from `dray.access.token`.
             kind: Who may join with it.
-            write: How it is written.
-            user: Who a person becomes; the user exists.
-            ttl_s: How long it lasts, 60 s to 30 d; None: 24 h.
-            uses_max: How often it can be used; None: machines as often as needed, a person once.
+            write: Write options.
+            user: For a user token: the existing user that it logs in as.
+            ttl_s: Its TTL, 60 s to 30 d; None: 24 h.
+            uses_max: How often it can be used; None: unlimited for nodes, once for a user.
         """
         request = cluster_pb2.CreateTokenRequest(
             certificate=certificate,
@@ -151,60 +153,72 @@ class Client(StreamCalls, LargeCalls):
         return await self._write(request, write, views.CreateTokenResponse)
 
     async def list_tokens(self) -> views.ListTokensResponse:
-        """Return the tokens that still admit somebody."""
+        """Return the join tokens that are still valid."""
         return await self._ask(cluster_pb2.ListTokensRequest(), views.ListTokensResponse)
 
-    async def remove_token(self, token_id: str, write: Write = _ANY) -> views.RemoveTokenResponse:
-        """End a token at once."""
+    async def remove_token(
+        self, token_id: str, write: Write = _DEFAULT_WRITE
+    ) -> views.RemoveTokenResponse:
+        """Revoke a join token."""
         request = cluster_pb2.RemoveTokenRequest(token_id=token_id)
         return await self._write(request, write, views.RemoveTokenResponse)
 
-    async def set_user(self, user: views.User, write: Write = _ANY) -> views.SetUserResponse:
-        """Add a user, or change what one may do."""
+    async def set_user(
+        self, user: views.User, write: Write = _DEFAULT_WRITE
+    ) -> views.SetUserResponse:
+        """Add a user, or change a user's permissions."""
         request = cluster_pb2.SetUserRequest(user=to_proto(user, cluster_pb2.User))
         return await self._write(request, write, views.SetUserResponse)
 
     async def list_users(self) -> views.ListUsersResponse:
-        """Return the users by name; whoever is no admin gets themselves alone."""
+        """Return the users, sorted by name; a non-admin sees only their own entry."""
         return await self._ask(cluster_pb2.ListUsersRequest(), views.ListUsersResponse)
 
-    async def remove_user(self, user: str, write: Write = _ANY) -> views.RemoveUserResponse:
+    async def remove_user(
+        self, user: str, write: Write = _DEFAULT_WRITE
+    ) -> views.RemoveUserResponse:
         """Remove a user, whose certificates are refused from then on."""
         request = cluster_pb2.RemoveUserRequest(user=user)
         return await self._write(request, write, views.RemoveUserResponse)
 
     async def get_authority(self) -> views.GetAuthorityResponse:
-        """Return whose certificates the cluster accepts, and who still needs an older authority."""
+        """Return the CAs that the cluster trusts, and who still depends on an older one."""
         return await self._ask(cluster_pb2.GetAuthorityRequest(), views.GetAuthorityResponse)
 
-    async def replace_authority(self, write: Write = _ANY) -> views.ReplaceAuthorityResponse:
-        """Let a new authority sign the certificates; the older ones stay trusted."""
+    async def replace_authority(
+        self, write: Write = _DEFAULT_WRITE
+    ) -> views.ReplaceAuthorityResponse:
+        """Start signing certificates with a new CA; the older ones stay trusted."""
         request = cluster_pb2.ReplaceAuthorityRequest()
         return await self._write(request, write, views.ReplaceAuthorityResponse)
 
     async def retire_authorities(
-        self, write: Write = _ANY, *, force: bool = False
+        self, write: Write = _DEFAULT_WRITE, *, force: bool = False
     ) -> views.RetireAuthoritiesResponse:
-        """End the trust in the older authorities; with `force` also when nodes need them."""
+        """Stop trusting the older CAs; with `force`, even if nodes still need them."""
         request = cluster_pb2.RetireAuthoritiesRequest(force=force)
         return await self._write(request, write, views.RetireAuthoritiesResponse)
 
     async def get_secrets_keys(self) -> views.GetSecretsKeysResponse:
-        """Return which keys seal the secrets in the store, and how far their replacement is."""
+        """Return the keys that encrypt stored secrets, and the progress of their rotation."""
         return await self._ask(cluster_pb2.GetSecretsKeysRequest(), views.GetSecretsKeysResponse)
 
-    async def rotate_secrets_key(self, write: Write = _ANY) -> views.RotateSecretsKeyResponse:
-        """Make a new key for the secrets in the store, with which everything is sealed again."""
+    async def rotate_secrets_key(
+        self, write: Write = _DEFAULT_WRITE
+    ) -> views.RotateSecretsKeyResponse:
+        """Create a new encryption key and re-encrypt all stored secrets with it."""
         request = cluster_pb2.RotateSecretsKeyRequest()
         return await self._write(request, write, views.RotateSecretsKeyResponse)
 
-    async def retire_secrets_keys(self, write: Write = _ANY) -> views.RetireSecretsKeysResponse:
-        """Forget all keys of the secrets but the one that seals."""
+    async def retire_secrets_keys(
+        self, write: Write = _DEFAULT_WRITE
+    ) -> views.RetireSecretsKeysResponse:
+        """Delete all encryption keys of secrets except the current one."""
         request = cluster_pb2.RetireSecretsKeysRequest()
         return await self._write(request, write, views.RetireSecretsKeysResponse)
 
     async def get_ingress(self) -> views.GetIngressResponse:
-        """Return which host names lead to which services, and how their certificates are."""
+        """Return the ingress routes and the state of their certificates."""
         return await self._ask(cluster_pb2.GetIngressRequest(), views.GetIngressResponse)
 
     # --- projects ---
@@ -212,7 +226,7 @@ class Client(StreamCalls, LargeCalls):
     async def apply_project(
         self,
         project: ProjectSpec,
-        write: Write = _ANY,
+        write: Write = _DEFAULT_WRITE,
         *,
         remove_absent_services: bool = False,
         registry_credentials: Mapping[str, bytes] | None = None,
@@ -220,15 +234,15 @@ class Client(StreamCalls, LargeCalls):
         is_partial: bool = False,
         removed: Sequence[str] = (),
     ) -> views.ApplyProjectResponse:
-        """Make a project what the given one says, or (`dry_run`) say what that would do.
+        """Deploy a project, or with `dry_run` return the plan.
 
         Args:
-            project: What is asked for, at most 512 MiB with its configs and secrets, and 256 KiB
-                a service.
-            write: How it is written; `if_revision` is the project's.
+            project: The desired state, at most 512 MiB with its configs and secrets, and 256 KiB
+                per service.
+            write: Write options; `if_revision` is the project's.
             remove_absent_services: Remove services that `project` does not have; else they stay.
-            registry_credentials: Entries of Docker's `auths` as JSON, by registry; an empty one is
-                forgotten.
+            registry_credentials: Entries of Docker's `auths` as JSON, by registry; an empty one
+                deletes the stored entry.
             force_replace: Replace tasks that have not changed, too.
             is_partial: Change only what `project` names; all else of it stays as it is. From
                 `wire_minor` 4 of the cluster on.
@@ -247,7 +261,7 @@ class Client(StreamCalls, LargeCalls):
     async def get_project(
         self, project: str, *, with_environment: bool = True
     ) -> views.GetProjectResponse:
-        """Return one project with what was asked for it; contents of secrets are empty.
+        """Return one project with its spec; the contents of secrets are omitted.
 
         Args:
             project: Its name.
@@ -259,11 +273,11 @@ class Client(StreamCalls, LargeCalls):
         )
         try:
             return await self._ask(request, views.GetProjectResponse)
-        except ResourceExhausted:  # no message holds it
+        except ResourceExhausted:  # too large for one message
             return await self._get_in_parts(project, with_environment=with_environment)
 
     async def get_config(self, project: str, config: str) -> views.GetConfigResponse:
-        """Return the content of a config, by its key in the project that has made it."""
+        """Return the content of a config, by its key in the project that defines it."""
         request = cluster_pb2.GetConfigRequest(project=project, config=config)
         return await self._ask(request, views.GetConfigResponse)
 
@@ -273,9 +287,9 @@ class Client(StreamCalls, LargeCalls):
         return await self._list(request, views.ListProjectsResponse, "projects")
 
     async def remove_project(
-        self, project: str, write: Write = _ANY, *, remove_volumes: bool = False
+        self, project: str, write: Write = _DEFAULT_WRITE, *, remove_volumes: bool = False
     ) -> views.RemoveProjectResponse:
-        """Stop and remove all of a project; with `remove_volumes` its data, too."""
+        """Stop and remove a project; with `remove_volumes`, its data too."""
         request = cluster_pb2.RemoveProjectRequest(project=project, remove_volumes=remove_volumes)
         return await self._write(request, write, views.RemoveProjectResponse)
 
@@ -284,7 +298,7 @@ class Client(StreamCalls, LargeCalls):
     async def get_service(
         self, project: str, service: str, revision: int | None = None
     ) -> views.GetServiceResponse:
-        """Return one service with its newest revision, or a kept one."""
+        """Return one service with its newest revision, or an older one."""
         request = cluster_pb2.GetServiceRequest(project=project, service=service, revision=revision)
         return await self._ask(request, views.GetServiceResponse)
 
@@ -294,7 +308,7 @@ class Client(StreamCalls, LargeCalls):
         return await self._list(request, views.ListServicesResponse, "services")
 
     async def scale_services(
-        self, project: str, replicas: Mapping[str, int], write: Write = _ANY
+        self, project: str, replicas: Mapping[str, int], write: Write = _DEFAULT_WRITE
     ) -> views.ScaleServicesResponse:
         """Change the number of replicas of services; no task is replaced."""
         request = cluster_pb2.ScaleServicesRequest(project=project)
@@ -303,9 +317,9 @@ class Client(StreamCalls, LargeCalls):
         return await self._write(request, write, views.ScaleServicesResponse)
 
     async def restart_services(
-        self, project: str, services: Sequence[str] = (), write: Write = _ANY
+        self, project: str, services: Sequence[str] = (), write: Write = _DEFAULT_WRITE
     ) -> views.RestartServicesResponse:
-        """Replace all tasks of services by new ones of the same spec; none named: of all."""
+        """Replace the tasks of the named services, or of all, without changing their spec."""
         request = cluster_pb2.RestartServicesRequest(project=project, services=services)
         return await self._write(request, write, views.RestartServicesResponse)
 
@@ -314,9 +328,9 @@ class Client(StreamCalls, LargeCalls):
         project: str,
         service: str,
         options: views.RunOptions | None = None,
-        write: Write = _ANY,
+        write: Write = _DEFAULT_WRITE,
     ) -> views.RunServiceResponse:
-        """Run a job now, or a command in a container like those of a service."""
+        """Run a job now, or a one-off command in a new container of a service."""
         request = cluster_pb2.RunServiceRequest(
             project=project,
             service=service,
@@ -324,8 +338,10 @@ class Client(StreamCalls, LargeCalls):
         )
         return await self._write(request, write, views.RunServiceResponse)
 
-    async def stop_run(self, project: str, run: str, write: Write = _ANY) -> views.StopRunResponse:
-        """End a run early; `run` is its name, such as "backup-run-17"."""
+    async def stop_run(
+        self, project: str, run: str, write: Write = _DEFAULT_WRITE
+    ) -> views.StopRunResponse:
+        """Stop a run; `run` is its name, such as "backup-run-17"."""
         request = cluster_pb2.StopRunRequest(project=project, run=run)
         return await self._write(request, write, views.StopRunResponse)
 
@@ -337,7 +353,7 @@ class Client(StreamCalls, LargeCalls):
         return await self._list(request, views.ListJobsResponse, "jobs")
 
     async def list_revisions(self, project: str, service: str) -> views.ListRevisionsResponse:
-        """Return the kept revisions of a service, newest first."""
+        """Return the revision history of a service, newest first."""
         request = cluster_pb2.ListRevisionsRequest(project=project, service=service)
         return await self._list(request, views.ListRevisionsResponse, "revisions")
 
@@ -348,7 +364,7 @@ class Client(StreamCalls, LargeCalls):
         from_revision: int | None = None,
         to_revision: int | None = None,
     ) -> views.DiffRevisionsResponse:
-        """Return what differs between two revisions; by default the newest and the one before."""
+        """Compare two revisions; by default the newest and the one before."""
         request = cluster_pb2.DiffRevisionsRequest(
             project=project,
             service=service,
@@ -358,9 +374,13 @@ class Client(StreamCalls, LargeCalls):
         return await self._ask(request, views.DiffRevisionsResponse)
 
     async def revert_service(
-        self, project: str, service: str, to_revision: int | None = None, write: Write = _ANY
+        self,
+        project: str,
+        service: str,
+        to_revision: int | None = None,
+        write: Write = _DEFAULT_WRITE,
     ) -> views.RevertServiceResponse:
-        """Make a new revision with the content of an older one.
+        """Roll a service back: create a new revision with the spec of an older one.
 
         Without a number it is that of the last different revision that served.
         `write.if_revision` is the service's revision number.
@@ -371,16 +391,16 @@ class Client(StreamCalls, LargeCalls):
         return await self._write(request, write, views.RevertServiceResponse)
 
     async def revert_project(
-        self, project: str, write: Write = _ANY
+        self, project: str, write: Write = _DEFAULT_WRITE
     ) -> views.RevertProjectResponse:
         """Undo the last apply of a project in one write; secrets keep their current values."""
         request = cluster_pb2.RevertProjectRequest(project=project)
         return await self._write(request, write, views.RevertProjectResponse)
 
     async def promote_service(
-        self, project: str, service: str, write: Write = _ANY
+        self, project: str, service: str, write: Write = _DEFAULT_WRITE
     ) -> views.PromoteServiceResponse:
-        """Continue a canary update to its end, or switch the traffic of a blue-green one.
+        """Promote a canary update, or switch the traffic of a blue-green one.
 
         `write.if_revision` is the service's revision number.
         """
@@ -390,7 +410,7 @@ class Client(StreamCalls, LargeCalls):
     async def explain_service(
         self, project: str, service: str, log_lines_max: int | None = None
     ) -> views.ExplainServiceResponse:
-        """Return why a service is not as it was asked to be."""
+        """Explain why a service is not in its desired state."""
         request = cluster_pb2.ExplainServiceRequest(
             project=project, service=service, log_lines_max=log_lines_max
         )
@@ -441,7 +461,7 @@ class Client(StreamCalls, LargeCalls):
     async def update_node(
         self,
         node: str,
-        write: Write = _ANY,
+        write: Write = _DEFAULT_WRITE,
         *,
         labels: Mapping[str, str] | None = None,
         labels_removed: Sequence[str] = (),
@@ -449,7 +469,7 @@ class Client(StreamCalls, LargeCalls):
         taints_removed: Sequence[str] = (),
         availability: Availability | None = None,
     ) -> views.UpdateNodeResponse:
-        """Change a node's labels, taints or availability; what is not named stays."""
+        """Change a node's labels, taints or availability; other values stay."""
         request = cluster_pb2.UpdateNodeRequest(
             node=node,
             labels_removed=labels_removed,
@@ -463,68 +483,68 @@ class Client(StreamCalls, LargeCalls):
         return await self._write(request, write, views.UpdateNodeResponse)
 
     async def move_volume(
-        self, project: str, volume: str, node: str, write: Write = _ANY
+        self, project: str, volume: str, node: str, write: Write = _DEFAULT_WRITE
     ) -> views.MoveVolumeResponse:
-        """Say that the data of a project's volume, by Docker's name, is on another node now."""
+        """Record that a volume, by its Docker name, is now on another node."""
         request = cluster_pb2.MoveVolumeRequest(project=project, volume=volume, node=node)
         return await self._write(request, write, views.MoveVolumeResponse)
 
     async def recover_volume(
-        self, project: str, volume: str, write: Write = _ANY, *, node: str = ""
+        self, project: str, volume: str, write: Write = _DEFAULT_WRITE, *, node: str = ""
     ) -> views.RecoverVolumeResponse:
         """Give up the lost copy of a volume, or make the copy on `node` the current one."""
         request = cluster_pb2.RecoverVolumeRequest(project=project, volume=volume, node=node)
         return await self._write(request, write, views.RecoverVolumeResponse)
 
     async def remove_node(
-        self, node: str, write: Write = _ANY, *, force: bool = False
+        self, node: str, write: Write = _DEFAULT_WRITE, *, force: bool = False
     ) -> views.RemoveNodeResponse:
-        """Remove a node for good; `force` also when it is ready or still has tasks."""
+        """Remove a node permanently; with `force`, even if it is ready or has tasks."""
         request = cluster_pb2.RemoveNodeRequest(node=node, force=force)
         return await self._write(request, write, views.RemoveNodeResponse)
 
     async def remove_orphans(
-        self, node: str = "", task_ids: Sequence[TaskId] = (), write: Write = _ANY
+        self, node: str = "", task_ids: Sequence[TaskId] = (), write: Write = _DEFAULT_WRITE
     ) -> views.RemoveOrphansResponse:
-        """Accept the loss of containers that no assignment explains."""
+        """Remove orphaned containers, which belong to no assignment."""
         ids = [id_bytes(task_id) for task_id in task_ids]
         request = cluster_pb2.RemoveOrphansRequest(node=node, task_ids=ids)
         return await self._write(request, write, views.RemoveOrphansResponse)
 
     async def list_members(self, node: str) -> views.ListMembersResponse:
-        """Return the members of gossip as one node sees them."""
+        """Return the gossip members as one node sees them."""
         request = cluster_pb2.ListMembersRequest(node=node)
         return await self._ask(request, views.ListMembersResponse)
 
     async def plan_rebalance(
         self, goal: views.RebalanceGoal, moves_max: int | None = None
     ) -> views.PlanRebalanceResponse:
-        """Return which few moves would even out the nodes, or empty some. Changes nothing."""
+        """Return the task moves that would balance the nodes or empty some. Changes nothing."""
         request = cluster_pb2.PlanRebalanceRequest(
             goal=cluster_pb2.RebalanceGoal.ValueType(goal.value), moves_max=moves_max
         )
         return await self._ask(request, views.PlanRebalanceResponse)
 
     async def get_rebalancing(self) -> views.GetRebalancingResponse:
-        """Return what the cluster moves by itself, and how far the last moves are."""
+        """Return the automatic rebalancing settings and the progress of the last moves."""
         return await self._ask(cluster_pb2.GetRebalancingRequest(), views.GetRebalancingResponse)
 
     async def update_rebalancing(
         self,
-        write: Write = _ANY,
+        write: Write = _DEFAULT_WRITE,
         *,
         settings: views.RebalanceSettings | None = None,
         start: views.RebalanceGoal | None = None,
         moves_max: int | None = None,
         stop: bool = False,
     ) -> views.UpdateRebalancingResponse:
-        """Begin or stop moves that even out the nodes, or say when the cluster makes them.
+        """Start or stop rebalancing, or configure automatic rebalancing.
 
         Args:
-            write: How it is written.
-            settings: What the cluster does by itself; None: as before.
-            start: Begin moves that aim at this; `plan_rebalance` shows which.
-            moves_max: Most of them; None: 100.
+            write: Write options.
+            settings: Automatic rebalancing settings; None: unchanged.
+            start: Start moves towards this goal; `plan_rebalance` shows which.
+            moves_max: Maximum number of moves; None: 100.
             stop: Begin no further moves.
         """
         request = cluster_pb2.UpdateRebalancingRequest(moves_max=moves_max, stop=stop)
@@ -534,7 +554,7 @@ class Client(StreamCalls, LargeCalls):
             request.start = cluster_pb2.RebalanceGoal.ValueType(start.value)
         return await self._write(request, write, views.UpdateRebalancingResponse)
 
-    # --- what happened, and names ---
+    # --- events, usage and DNS ---
 
     async def list_events(
         self,
@@ -573,10 +593,10 @@ class Client(StreamCalls, LargeCalls):
     async def get_usage_history(
         self, node: str, query: views.UsageQuery | None = None
     ) -> views.GetUsageHistoryResponse:
-        """Return what a node has used in the last hour, and the slots that are asked for.
+        """Return the last hour's resource usage of a node and of the requested slots.
 
         Raises:
-            Unimplemented: The node, or a scheduler, is of an older version and does not know.
+            Unimplemented: The node or a scheduler is too old for this call.
         """
         request = cluster_pb2.GetUsageHistoryRequest(
             node=node, query=to_proto(query or views.UsageQuery(), node_pb2.UsageQuery)
@@ -589,14 +609,14 @@ class Client(StreamCalls, LargeCalls):
         request.query.CopyFrom(to_proto(query, node_pb2.DnsQuery))
         return await self._ask(request, views.ExplainDnsResponse)
 
-    # --- inside ---
+    # --- internals ---
 
     async def _ask(self, request: Any, reply_class: type[_V], *, is_write: bool = False) -> _V:
-        """Make one call; its name is the request's."""
+        """Make the RPC named after the request's type, and convert the reply."""
         return from_proto(await self._message(request, is_write=is_write), reply_class)
 
     async def _message(self, request: Any, *, is_write: bool = False) -> Any:
-        """Make one call and return what comes back, of which only the header is looked at."""
+        """Make one RPC and return the raw reply, after checking its header."""
         request.header.CopyFrom(self.header())
         method = request.DESCRIPTOR.name.removesuffix("Request")
         reply_type: type[Message] = getattr(cluster_pb2, f"{method}Response")
@@ -617,8 +637,8 @@ class Client(StreamCalls, LargeCalls):
         )
 
     async def _list(self, request: Any, reply_class: type[_V], items: str) -> _V:
-        """Return all pages of a list as one reply; begin again when its revision is forgotten."""
-        for _ in range(_LISTS_MAX - 1):
+        """Return all pages of a list as one reply; start over if its revision is compacted."""
+        for _ in range(_LIST_ATTEMPTS_MAX - 1):
             try:
                 return await self._pages(request, reply_class, items)
             except DrayError as error:
@@ -627,35 +647,35 @@ class Client(StreamCalls, LargeCalls):
         return await self._pages(request, reply_class, items)
 
     async def _pages(self, request: Any, reply_class: type[_V], items: str) -> _V:
-        """Return all pages as one; while one is read, the scheduler already makes the next."""
-        found: list[Any] = []
+        """Return all pages as one reply, prefetching the next page while decoding one."""
+        collected: list[Any] = []
         request.page.Clear()
         message = await self._message(request)
         while True:
             request.page.page_token = message.next_page_token
             async with self._ahead(request if message.next_page_token else None) as following:
                 reply: Any = from_proto(message, reply_class)
-                found += getattr(reply, items)
-                if len(found) > LIST_ITEMS_MAX:
+                collected += getattr(reply, items)
+                if len(collected) > LIST_ITEMS_MAX:
                     raise DrayError(
                         f"the list has more than {LIST_ITEMS_MAX} items",
                         code=ErrorCode.RESOURCE_EXHAUSTED,
                         hint="ask for one project or node",
                     )
                 if following is None:
-                    whole: _V = dataclasses.replace(reply, **{items: tuple(found)})
-                    return whole
+                    merged: _V = dataclasses.replace(reply, **{items: tuple(collected)})
+                    return merged
                 message = await following
 
     @contextlib.asynccontextmanager
     async def _ahead(self, request: Any | None) -> AsyncIterator[asyncio.Task[Any] | None]:
-        """Make a call while something else is done; None: there is none to make."""
+        """Run a call in the background during the block; yield None without a request."""
         if request is None:
             yield None
             return
         call = asyncio.create_task(self._message(request), name="next page")
         try:
-            await asyncio.sleep(_LEAVES_S)
+            await asyncio.sleep(_SEND_DELAY_S)
             yield call
         finally:
             call.cancel()

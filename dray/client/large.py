@@ -1,4 +1,4 @@
-"""Sends and fetches projects of any size: in one message, or in parts."""
+"""Sends and fetches projects that exceed the gRPC message size limit, in chunks."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ if TYPE_CHECKING:
 
 __all__ = ["LargeCalls", "apply_requests"]
 
-_REST_BYTES: Final = 65_536  # of a message: what comes beside the project
-_BYTES_PER_S: Final = 500_000  # at least: a large project is given time for its size
-_LISTS: Final = ("services", "networks", "volumes", "configs", "secrets")
+_RESERVED_BYTES: Final = 65_536  # reserved for the request's other fields
+_BYTES_PER_S: Final = 500_000  # assumed minimum throughput, which extends the timeout
+_LIST_FIELDS: Final = ("services", "networks", "volumes", "configs", "secrets")
 
 
 def apply_requests(project: ProjectSpec, registry_credentials: Mapping[str, bytes]) -> list[Any]:
-    """Return what asks for a project: an `ApplyProjectRequest`, then what of it is too much for it.
+    """Split a project into an `ApplyProjectRequest` and the chunks that do not fit in it.
 
     Args:
         project: The project.
@@ -32,7 +32,7 @@ def apply_requests(project: ProjectSpec, registry_credentials: Mapping[str, byte
 
     Raises:
         InvalidRequest: A service is too large; the message names it.
-        ResourceExhausted: The project is.
+        ResourceExhausted: The project is too large.
     """
     first = cluster_pb2.ApplyProjectRequest()
     for registry, auth in sorted(registry_credentials.items()):
@@ -42,7 +42,7 @@ def apply_requests(project: ProjectSpec, registry_credentials: Mapping[str, byte
     )
     first.project.CopyFrom(to_proto(bare, spec_pb2.ProjectSpec))
     parts: list[Any] = [first.project]
-    left_bytes = MESSAGE_BYTES_MAX - _REST_BYTES - first.ByteSize()
+    left_bytes = MESSAGE_BYTES_MAX - _RESERVED_BYTES - first.ByteSize()
     total_bytes = 0
     for name, item in _items(project):
         size_bytes = item.ByteSize() + 8
@@ -62,7 +62,7 @@ def apply_requests(project: ProjectSpec, registry_credentials: Mapping[str, byte
 
 def _items(project: ProjectSpec) -> Iterator[tuple[str, Any]]:
     """Yield everything that a project lists, as messages, with the name of its list."""
-    for name in reversed(_LISTS):  # services last: there may be many
+    for name in reversed(_LIST_FIELDS):  # services last: there may be many
         for entry in getattr(project, name):
             message_type = getattr(spec_pb2, type(entry).__name__)
             message = to_proto(entry, message_type)
@@ -73,45 +73,45 @@ def _items(project: ProjectSpec) -> Iterator[tuple[str, Any]]:
 
 def _environment_bytes(service: ServiceSpec) -> int:
     variables = service.task.container.environment
-    return sum(len(each.name) + len(each.value or "") for each in variables)
+    return sum(len(variable.name) + len(variable.value or "") for variable in variables)
 
 
 class LargeCalls(ClientCore):
-    """The calls of a client that take or give a project in parts."""
+    """The client calls that transfer a project in chunks."""
 
     async def _apply_in_parts(self, requests: list[Any]) -> views.ApplyProjectResponse:
-        """Apply a project that no message holds; `requests` are those of `apply_requests`."""
+        """Apply a project in chunks; `requests` come from `apply_requests`."""
         first, *more = requests
         first.header.CopyFrom(self.header())
         request_type = cluster_pb2.ApplyLargeProjectRequest
-        messages = [request_type(open=first), *(request_type(more=each) for each in more)]
-        size_bytes = sum(each.ByteSize() for each in messages)
+        messages = [request_type(open=first), *(request_type(more=part) for part in more)]
+        size_bytes = sum(message.ByteSize() for message in messages)
         replies = await self.channels.exchange(
             "ApplyLargeProject",
             messages,
             cluster_pb2.ApplyLargeProjectResponse,
             size_bytes / _BYTES_PER_S,
         )
-        whole = cluster_pb2.ApplyProjectResponse()
+        merged = cluster_pb2.ApplyProjectResponse()
         for reply in replies:
-            whole.MergeFrom(reply.part)
-        found = from_proto(whole, views.ApplyProjectResponse)
-        self.note(found.header)
-        return found
+            merged.MergeFrom(reply.part)
+        response = from_proto(merged, views.ApplyProjectResponse)
+        self.note(response.header)
+        return response
 
     async def _get_in_parts(
         self, project: str, *, with_environment: bool
     ) -> views.GetProjectResponse:
-        """Return a project that no message may hold."""
+        """Fetch a project in chunks."""
         request = cluster_pb2.GetLargeProjectRequest(
             header=self.header(), project=project, without_environment=not with_environment
         )
-        whole = cluster_pb2.GetProjectResponse()
+        merged = cluster_pb2.GetProjectResponse()
         replies = self.channels.stream(
             "GetLargeProject", request, cluster_pb2.GetLargeProjectResponse
         )
         async for reply in replies:
-            whole.MergeFrom(reply.part)
-        found = from_proto(whole, views.GetProjectResponse)
-        self.note(found.header)
-        return found
+            merged.MergeFrom(reply.part)
+        response = from_proto(merged, views.GetProjectResponse)
+        self.note(response.header)
+        return response

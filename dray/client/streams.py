@@ -1,7 +1,7 @@
-"""The calls that are streams: logs, commands, copies, watches.
+"""Implements the client's streaming calls: logs, exec, copies, images and watches.
 
-A stream is at one scheduler, one that has just answered. Of these only `watch` goes on by itself
-when it breaks: it knows what it has seen. A command or a copy is never begun a second time.
+A stream is opened on a scheduler that has just responded. Only `watch` reconnects when it breaks,
+resuming from the last revision. An exec or copy is never retried.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from dray.retry import Backoff
 
 __all__ = ["ExecSession", "StreamCalls"]
 
-_AGAIN: Final = Backoff(first_s=0.05, max_s=2.0)
-_FAILURES_MAX: Final = 30  # of a watch in a row, about 50 s: then the cluster is gone
+_RECONNECT_BACKOFF: Final = Backoff(first_s=0.05, max_s=2.0)
+_FAILURES_MAX: Final = 30  # consecutive failures of a watch, about 50 s
 
 
 class ExecSession:
@@ -36,22 +36,22 @@ class ExecSession:
         self._core = core
 
     async def send(self, message: views.ExecInput) -> None:
-        """Send input, the end of it, a new size or a signal; waits while nobody reads.
+        """Send input, EOF, a terminal size or a signal; waits under backpressure.
 
         Raises:
             DrayError: The command has ended, or was refused.
         """
         sent = to_proto(message, stream_pb2.ExecInput)
-        await _written(self._call, cluster_pb2.ExecRequest(input=sent), self._core)
+        await _write_message(self._call, cluster_pb2.ExecRequest(input=sent), self._core)
 
     async def output(self) -> AsyncIterator[views.ExecOutput]:
-        """Yield what comes from the command; its exit code is the last.
+        """Yield the command's output; the last item carries its exit code.
 
         Raises:
-            DrayError: It could not be run, or the way to it was lost: how it ended is not known.
+            DrayError: It could not be run, or the connection was lost and its outcome is unknown.
         """
         is_ended = False
-        async for reply in _replies(self._call, self._core):
+        async for reply in _read_replies(self._call, self._core):
             if reply.HasField("output"):
                 output = from_proto(reply.output, views.ExecOutput)
                 is_ended = output.exit_code is not None
@@ -61,12 +61,12 @@ class ExecSession:
 
 
 class StreamCalls(ClientCore):
-    """The calls of a client that are streams."""
+    """The streaming calls of a client."""
 
     async def stream_logs(
         self, query: views.LogQuery
     ) -> AsyncGenerator[views.StreamLogsResponse, None]:
-        """Yield log lines, merged in time order, and notes about those that are missing.
+        """Yield log lines, merged in time order, and notes about missing ones.
 
         Raises:
             DrayError: It was refused, or the stream broke: lines may be missing.
@@ -91,19 +91,19 @@ class StreamCalls(ClientCore):
         with_environment: bool = True,
         on_break: Callable[[DrayError], None] | None = None,
     ) -> AsyncGenerator[views.WatchResponse, None]:
-        """Yield objects as they are, then every change; goes on after a broken connection.
+        """Yield the current objects, then every change; resumes after a broken connection.
 
-        A reply with `is_reset` means that all that was told before is to be forgotten. Nothing is
-        lost or told twice but what is observed, which is told again after a resume.
+        A reply with `is_reset` means: discard everything received so far. Nothing is lost or
+        duplicated, except that observed state is sent again after a resume.
 
         Args:
-            kinds: What to tell of.
+            kinds: The kinds of object to watch.
             project: Only of this one; empty: of all.
-            with_usage: Also what tasks and nodes use.
-            is_patient: Wait for a cluster that cannot be reached for as long as the caller does.
+            with_usage: Include the resource usage of tasks and nodes.
+            is_patient: Retry forever while the cluster is unreachable.
             with_environment: With the environments of services: most of a large project. An older
                 scheduler sends them in any case.
-            on_break: Told why, whenever the connection breaks and the watch tries again.
+            on_break: Called with the error before each reconnect.
 
         Raises:
             DrayError: It was refused, or the cluster could not be reached for about a minute.
@@ -114,7 +114,7 @@ class StreamCalls(ClientCore):
             with_usage=with_usage,
             without_environment=not with_environment,
         )
-        failures, is_whole = 0, False
+        failures, is_synced = 0, False
         while True:
             request.header.CopyFrom(self.header())
             replies = self.channels.stream("Watch", request, cluster_pb2.WatchResponse)
@@ -123,8 +123,8 @@ class StreamCalls(ClientCore):
                     failures = 0
                     reply = from_proto(message, views.WatchResponse)
                     self.note(reply.header)
-                    is_whole = (is_whole and not reply.is_reset) or reply.is_complete
-                    if is_whole:
+                    is_synced = (is_synced and not reply.is_reset) or reply.is_complete
+                    if is_synced:
                         request.after_revision = reply.header.store_revision
                         request.generation = reply.header.generation
                     yield reply
@@ -136,13 +136,13 @@ class StreamCalls(ClientCore):
                 raise error
             if on_break is not None:
                 on_break(error)
-            if not is_whole:
-                yield views.WatchResponse(is_reset=True)  # what came was not all: it comes again
-            await self.clock.sleep(_AGAIN.delay_s(failures, self.rng))
+            if not is_synced:
+                yield views.WatchResponse(is_reset=True)  # the initial state was incomplete
+            await self.clock.sleep(_RECONNECT_BACKOFF.delay_s(failures, self.rng))
 
     @asynccontextmanager
     async def exec(self, start: views.ExecStart) -> AsyncIterator[ExecSession]:
-        """Run a command in a running container; leaving the context gives it up.
+        """Run a command in a running container; leaving the context cancels the call.
 
         Raises:
             DrayError: The scheduler could not be reached. A refusal comes from the session.
@@ -153,7 +153,7 @@ class StreamCalls(ClientCore):
             opened = cluster_pb2.ExecOpen(
                 header=self.header(), start=to_proto(start, stream_pb2.ExecStart)
             )
-            await _written(call, cluster_pb2.ExecRequest(open=opened), self)
+            await _write_message(call, cluster_pb2.ExecRequest(open=opened), self)
             yield ExecSession(call, self)
         finally:
             call.cancel()
@@ -164,11 +164,11 @@ class StreamCalls(ClientCore):
         """Connect to a TCP port of a running container; yield what it sends until it closes.
 
         Args:
-            target: Where to.
-            data: What is sent to it, in pieces of any size. Its end is the end of this side alone.
+            target: The task and port.
+            data: The bytes to send, in chunks of any size. Its end half-closes the connection.
 
         Raises:
-            DrayError: Nothing listens there, the call was refused, or the way was lost.
+            DrayError: Nothing listens there, the call was refused, or the connection was lost.
         """
         await self._find()
         call = self.channels.open(
@@ -179,9 +179,9 @@ class StreamCalls(ClientCore):
         )
         sending = None
         try:
-            await _written(call, cluster_pb2.ForwardPortRequest(open=opened), self)
-            async for reply in _replies(call, self):
-                if sending is None:  # a refusal would be lost on who is still writing
+            await _write_message(call, cluster_pb2.ForwardPortRequest(open=opened), self)
+            async for reply in _read_replies(call, self):
+                if sending is None:  # writing earlier could hide a refusal
                     sending = asyncio.create_task(_send_data(call, data, self))
                 if reply.is_end:
                     return
@@ -213,17 +213,17 @@ class StreamCalls(ClientCore):
     async def load_image(
         self, node: str, image: views.ImageIdentity, archive: AsyncIterable[bytes]
     ) -> views.LoadImageResponse:
-        """Give a node an image that no registry has.
+        """Upload an image to a node, without a registry.
 
         Args:
             node: Its name or id.
             image: Which image.
-            archive: What `docker save` makes of it, in pieces of any size. Nothing: only ask
-                whether the node has it.
+            archive: The output of `docker save`, in chunks of any size. Empty: only check whether
+                the node has the image.
 
         Raises:
             NotFound: There is no such node; or it has no such image, and the archive was empty.
-            DrayError: It was refused or broke off; the node has the image whole, or not at all.
+            DrayError: It was refused or interrupted; the node never keeps a partial image.
         """
         identity = to_proto(image, stream_pb2.ImageIdentity)
         opened = cluster_pb2.LoadImageOpen(node=node, image=identity)
@@ -231,24 +231,26 @@ class StreamCalls(ClientCore):
         return from_proto(reply, views.LoadImageResponse)
 
     async def _send_archive(self, method: str, opened: Any, archive: AsyncIterable[bytes]) -> Any:
-        """Send an archive behind the message that opens the stream; return the reply.
+        """Send the opening message and then an archive; return the reply.
 
-        Who has enough of it sends the headers of the answer before it is whole.
+        The server sends its response headers early when it needs no more data.
         """
         await self._find()
         opened.header.CopyFrom(self.header())
         message = getattr(cluster_pb2, f"{method}Request")
         reply = getattr(cluster_pb2, f"{method}Response")
         call = self.channels.open(method, reply, is_reply_stream=False)
-        enough = asyncio.create_task(call.initial_metadata())
+        early_response = asyncio.create_task(call.initial_metadata())
         try:
-            await _written(call, message(open=opened), self)
+            await _write_message(call, message(open=opened), self)
             async for piece in archive:
-                if enough.done():
+                if early_response.done():
                     break
                 for start in range(0, len(piece), CHUNK_BYTES_MAX):
                     with contextlib.suppress(Unavailable):  # it has ended: the reply says how
-                        await _written(call, message(archive=piece[start:][:CHUNK_BYTES_MAX]), self)
+                        await _write_message(
+                            call, message(archive=piece[start:][:CHUNK_BYTES_MAX]), self
+                        )
             if not call.done():
                 await call.done_writing()
             return await call
@@ -256,20 +258,20 @@ class StreamCalls(ClientCore):
             raise dray_error(failure, self.channels.host) from failure
         finally:
             call.cancel()
-            enough.cancel()
-            await asyncio.wait({enough})
+            early_response.cancel()
+            await asyncio.wait({early_response})
 
     async def fetch_image(
         self, node: str, image: views.ImageFetch, *, project: str = ""
     ) -> AsyncGenerator[views.FetchImageResponse, None]:
-        """Have a node fetch an image from its registry; yield how far it is.
+        """Make a node pull an image from its registry; yield the progress.
 
         Nothing is yielded when the node has the image already; at the end it has it.
 
         Args:
             node: Its name or id.
             image: Which image.
-            project: Whose credentials serve when `image` has none; empty: none do.
+            project: The project whose credentials are used when `image` has none; empty: none.
 
         Raises:
             NotFound: There is no such node; or no such image, which `context["image"]` then names.
@@ -290,12 +292,12 @@ class StreamCalls(ClientCore):
     async def inspect_images(
         self, node: str, query: views.ImageQuery, *, project: str = ""
     ) -> AsyncGenerator[views.ImageInfo, None]:
-        """Have a node look images up in its engine or in their registries; yield each result.
+        """Look up images in a node's engine or in their registries; yield each result.
 
         Args:
             node: Its name or id.
             query: Which images, and where to look.
-            project: Whose credentials serve for images without any; empty: none do.
+            project: The project whose credentials are used for images without any; empty: none.
 
         Raises:
             NotFound: There is no such node.
@@ -317,7 +319,7 @@ class StreamCalls(ClientCore):
 
         Args:
             node: Its name or id.
-            with_sizes: Also how large volumes are and what builds keep, which takes longer.
+            with_sizes: Also measure volumes and the build cache, which takes longer.
         """
         request = cluster_pb2.ListStorageRequest(
             header=self.header(), node=node, query=node_pb2.StorageQuery(with_sizes=with_sizes)
@@ -338,11 +340,11 @@ class StreamCalls(ClientCore):
     async def remove_storage(
         self, node: str, removal: views.StorageRemoval
     ) -> AsyncGenerator[views.StorageRemoved, None]:
-        """Remove images, volumes and what builds keep from a node; yield what became of each.
+        """Remove images, volumes and build cache from a node; yield each outcome.
 
         Args:
             node: Its name or id.
-            removal: What to remove. What a container uses stays, and says so.
+            removal: What to remove. Anything in use by a container is kept and reported.
         """
         request = cluster_pb2.RemoveStorageRequest(
             header=self.header(), node=node, removal=to_proto(removal, node_pb2.StorageRemoval)
@@ -355,10 +357,10 @@ class StreamCalls(ClientCore):
                 yield removed
 
     async def copy_from_task(self, options: views.CopyOptions) -> AsyncGenerator[bytes, None]:
-        """Yield a tar archive of a path of a container, in pieces of at most 64 KiB.
+        """Yield a tar archive of a path in a container, in chunks of at most 64 KiB.
 
         Raises:
-            DrayError: It was refused or broke off: what came is not whole.
+            DrayError: It was refused or interrupted; the archive is incomplete.
         """
         request = cluster_pb2.CopyFromTaskRequest(
             header=self.header(), options=to_proto(options, stream_pb2.CopyOptions)
@@ -370,10 +372,10 @@ class StreamCalls(ClientCore):
                 yield reply.archive
 
     async def _find(self) -> None:
-        """Turn to a scheduler that answers, by a call that may be repeated.
+        """Select a reachable scheduler, using a call that is safe to retry.
 
         Raises:
-            DrayError: None does.
+            DrayError: None responds.
         """
         request = cluster_pb2.GetClusterInfoRequest(header=self.header())
         reply = cluster_pb2.GetClusterInfoResponse
@@ -381,17 +383,17 @@ class StreamCalls(ClientCore):
 
 
 async def _send_data(call: Any, data: AsyncIterable[bytes], core: ClientCore) -> None:
-    """Send one side of a connection, and its end; the other side tells of failures."""
+    """Send the outgoing data and EOF; the receiving side reports failures."""
     message = cluster_pb2.ForwardPortRequest
     with contextlib.suppress(DrayError):
         async for piece in data:
             for start in range(0, len(piece), CHUNK_BYTES_MAX):
-                await _written(call, message(data=piece[start:][:CHUNK_BYTES_MAX]), core)
-        await _written(call, message(is_end=True), core)
+                await _write_message(call, message(data=piece[start:][:CHUNK_BYTES_MAX]), core)
+        await _write_message(call, message(is_end=True), core)
 
 
-async def _written(call: Any, message: Any, core: ClientCore) -> None:
-    """Write a message of a stream; a call that has ended says how."""
+async def _write_message(call: Any, message: Any, core: ClientCore) -> None:
+    """Write a message to a stream, converting gRPC failures to `DrayError`."""
     try:
         await call.write(message)
     except grpc.aio.AioRpcError as failure:
@@ -400,7 +402,7 @@ async def _written(call: Any, message: Any, core: ClientCore) -> None:
         raise Unavailable("the call has ended", retryable=False) from misuse
 
 
-async def _replies(call: Any, core: ClientCore) -> AsyncIterator[Any]:
+async def _read_replies(call: Any, core: ClientCore) -> AsyncIterator[Any]:
     try:
         async for reply in call:
             yield reply

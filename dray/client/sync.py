@@ -1,10 +1,10 @@
-"""The client for programs without an event loop.
+"""Implements `SyncClient`, a blocking client for programs without an event loop.
 
     with SyncClient([HostPort("10.0.0.1", 7400)]) as client:
         for task in client.list_tasks("shop").tasks: …
 
-A thread runs the event loop of one asyncio `Client`; every method waits for the one of the same
-name there. It may be used from several threads.
+A background thread runs an asyncio `Client`; each method blocks on the method of the same name. It
+is thread-safe.
 """
 
 from __future__ import annotations
@@ -59,13 +59,13 @@ class _LoopThread:
         return self._thread.is_alive()
 
     def close(self) -> None:
-        """End the loop and the thread; twice is harmless."""
+        """Stop the loop and join the thread. Idempotent."""
         if self.is_running:
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()
 
 
-def _waiting(
+def _blocking_call(
     method: Callable[Concatenate[Client, _P], Coroutine[Any, Any, _V]],
 ) -> Callable[Concatenate[SyncClient, _P], _V]:
     """Return the synchronous form of a call."""
@@ -77,7 +77,7 @@ def _waiting(
     return wait
 
 
-def _iterating(
+def _blocking_stream(
     method: Callable[Concatenate[Client, _P], AsyncIterator[_V]],
 ) -> Callable[Concatenate[SyncClient, _P], Iterator[_V]]:
     """Return the synchronous form of a stream: an iterator; closing it ends the stream."""
@@ -97,16 +97,16 @@ class SyncExecSession:
         self._owner = owner
 
     def send(self, message: views.ExecInput) -> None:
-        """Send input, the end of it, a new size or a signal; waits while nobody reads."""
+        """Send input, EOF, a terminal size or a signal; blocks under backpressure."""
         self._owner.thread.wait(self._session.send(message))
 
     def output(self) -> Iterator[views.ExecOutput]:
-        """Yield what comes from the command; its exit code is the last."""
+        """Yield the command's output; the last item carries its exit code."""
         return self._owner.iterate(self._session.output())
 
 
 class SyncClient:
-    """A client of one cluster whose methods wait. Close it, or use it as a context.
+    """A blocking client of one cluster. Close it, or use it as a context manager.
 
     Attributes:
         client: The asyncio client behind it.
@@ -145,100 +145,100 @@ class SyncClient:
         self.close()
 
     def close(self) -> None:
-        """End all connections and the thread; twice is harmless."""
+        """Close all connections and stop the thread. Idempotent."""
         if self.thread.is_running:
             self.thread.wait(self.client.close())
         self.thread.close()
 
-    get_cluster_info = _waiting(Client.get_cluster_info)
-    get_status = _waiting(Client.get_status)
-    rotate_gossip_key = _waiting(Client.rotate_gossip_key)
-    join = _waiting(Client.join)
-    renew_certificate = _waiting(Client.renew_certificate)
-    create_token = _waiting(Client.create_token)
-    list_tokens = _waiting(Client.list_tokens)
-    remove_token = _waiting(Client.remove_token)
-    set_user = _waiting(Client.set_user)
-    list_users = _waiting(Client.list_users)
-    remove_user = _waiting(Client.remove_user)
-    get_authority = _waiting(Client.get_authority)
-    replace_authority = _waiting(Client.replace_authority)
-    retire_authorities = _waiting(Client.retire_authorities)
-    get_secrets_keys = _waiting(Client.get_secrets_keys)
-    get_ingress = _waiting(Client.get_ingress)
-    rotate_secrets_key = _waiting(Client.rotate_secrets_key)
-    retire_secrets_keys = _waiting(Client.retire_secrets_keys)
-    apply_project = _waiting(Client.apply_project)
-    get_config = _waiting(Client.get_config)
-    get_project = _waiting(Client.get_project)
-    list_projects = _waiting(Client.list_projects)
-    remove_project = _waiting(Client.remove_project)
-    get_service = _waiting(Client.get_service)
-    list_services = _waiting(Client.list_services)
-    scale_services = _waiting(Client.scale_services)
-    restart_services = _waiting(Client.restart_services)
-    run_service = _waiting(Client.run_service)
-    stop_run = _waiting(Client.stop_run)
-    list_jobs = _waiting(Client.list_jobs)
-    list_revisions = _waiting(Client.list_revisions)
-    diff_revisions = _waiting(Client.diff_revisions)
-    revert_service = _waiting(Client.revert_service)
-    revert_project = _waiting(Client.revert_project)
-    promote_service = _waiting(Client.promote_service)
-    explain_service = _waiting(Client.explain_service)
-    get_task = _waiting(Client.get_task)
-    list_tasks = _waiting(Client.list_tasks)
-    get_node = _waiting(Client.get_node)
-    list_nodes = _waiting(Client.list_nodes)
-    update_node = _waiting(Client.update_node)
-    move_volume = _waiting(Client.move_volume)
-    recover_volume = _waiting(Client.recover_volume)
-    remove_node = _waiting(Client.remove_node)
-    remove_orphans = _waiting(Client.remove_orphans)
-    list_members = _waiting(Client.list_members)
-    plan_rebalance = _waiting(Client.plan_rebalance)
-    get_rebalancing = _waiting(Client.get_rebalancing)
-    update_cluster = _waiting(Client.update_cluster)
-    update_rebalancing = _waiting(Client.update_rebalancing)
-    list_events = _waiting(Client.list_events)
-    get_usage_history = _waiting(Client.get_usage_history)
-    explain_dns = _waiting(Client.explain_dns)
-    stream_logs = _iterating(Client.stream_logs)
-    watch = _iterating(Client.watch)
-    fetch_image = _iterating(Client.fetch_image)
-    inspect_images = _iterating(Client.inspect_images)
-    list_storage = _waiting(Client.list_storage)
-    remove_storage = _iterating(Client.remove_storage)
-    copy_from_task = _iterating(Client.copy_from_task)
+    get_cluster_info = _blocking_call(Client.get_cluster_info)
+    get_status = _blocking_call(Client.get_status)
+    rotate_gossip_key = _blocking_call(Client.rotate_gossip_key)
+    join = _blocking_call(Client.join)
+    renew_certificate = _blocking_call(Client.renew_certificate)
+    create_token = _blocking_call(Client.create_token)
+    list_tokens = _blocking_call(Client.list_tokens)
+    remove_token = _blocking_call(Client.remove_token)
+    set_user = _blocking_call(Client.set_user)
+    list_users = _blocking_call(Client.list_users)
+    remove_user = _blocking_call(Client.remove_user)
+    get_authority = _blocking_call(Client.get_authority)
+    replace_authority = _blocking_call(Client.replace_authority)
+    retire_authorities = _blocking_call(Client.retire_authorities)
+    get_secrets_keys = _blocking_call(Client.get_secrets_keys)
+    get_ingress = _blocking_call(Client.get_ingress)
+    rotate_secrets_key = _blocking_call(Client.rotate_secrets_key)
+    retire_secrets_keys = _blocking_call(Client.retire_secrets_keys)
+    apply_project = _blocking_call(Client.apply_project)
+    get_config = _blocking_call(Client.get_config)
+    get_project = _blocking_call(Client.get_project)
+    list_projects = _blocking_call(Client.list_projects)
+    remove_project = _blocking_call(Client.remove_project)
+    get_service = _blocking_call(Client.get_service)
+    list_services = _blocking_call(Client.list_services)
+    scale_services = _blocking_call(Client.scale_services)
+    restart_services = _blocking_call(Client.restart_services)
+    run_service = _blocking_call(Client.run_service)
+    stop_run = _blocking_call(Client.stop_run)
+    list_jobs = _blocking_call(Client.list_jobs)
+    list_revisions = _blocking_call(Client.list_revisions)
+    diff_revisions = _blocking_call(Client.diff_revisions)
+    revert_service = _blocking_call(Client.revert_service)
+    revert_project = _blocking_call(Client.revert_project)
+    promote_service = _blocking_call(Client.promote_service)
+    explain_service = _blocking_call(Client.explain_service)
+    get_task = _blocking_call(Client.get_task)
+    list_tasks = _blocking_call(Client.list_tasks)
+    get_node = _blocking_call(Client.get_node)
+    list_nodes = _blocking_call(Client.list_nodes)
+    update_node = _blocking_call(Client.update_node)
+    move_volume = _blocking_call(Client.move_volume)
+    recover_volume = _blocking_call(Client.recover_volume)
+    remove_node = _blocking_call(Client.remove_node)
+    remove_orphans = _blocking_call(Client.remove_orphans)
+    list_members = _blocking_call(Client.list_members)
+    plan_rebalance = _blocking_call(Client.plan_rebalance)
+    get_rebalancing = _blocking_call(Client.get_rebalancing)
+    update_cluster = _blocking_call(Client.update_cluster)
+    update_rebalancing = _blocking_call(Client.update_rebalancing)
+    list_events = _blocking_call(Client.list_events)
+    get_usage_history = _blocking_call(Client.get_usage_history)
+    explain_dns = _blocking_call(Client.explain_dns)
+    stream_logs = _blocking_stream(Client.stream_logs)
+    watch = _blocking_stream(Client.watch)
+    fetch_image = _blocking_stream(Client.fetch_image)
+    inspect_images = _blocking_stream(Client.inspect_images)
+    list_storage = _blocking_call(Client.list_storage)
+    remove_storage = _blocking_stream(Client.remove_storage)
+    copy_from_task = _blocking_stream(Client.copy_from_task)
 
     def copy_to_task(
         self, options: views.CopyOptions, archive: Iterator[bytes]
     ) -> views.CopyToTaskResponse:
         """Unpack a tar archive in a container; see `Client.copy_to_task`."""
-        return self.thread.wait(self.client.copy_to_task(options, _pieces(archive)))
+        return self.thread.wait(self.client.copy_to_task(options, _as_async_iterator(archive)))
 
     def load_image(
         self, node: str, image: views.ImageIdentity, archive: Iterator[bytes]
     ) -> views.LoadImageResponse:
-        """Give a node an image that no registry has; see `Client.load_image`."""
-        return self.thread.wait(self.client.load_image(node, image, _pieces(archive)))
+        """Upload an image to a node, without a registry; see `Client.load_image`."""
+        return self.thread.wait(self.client.load_image(node, image, _as_async_iterator(archive)))
 
     def forward_port(self, target: views.PortTarget, data: Iterator[bytes]) -> Iterator[bytes]:
         """Connect to a port of a running container; see `Client.forward_port`."""
-        return self.iterate(self.client.forward_port(target, _pieces(data)))
+        return self.iterate(self.client.forward_port(target, _as_async_iterator(data)))
 
     @contextmanager
     def exec(self, start: views.ExecStart) -> Iterator[SyncExecSession]:
-        """Run a command in a running container; leaving the context gives it up."""
+        """Run a command in a running container; leaving the context cancels the call."""
         context: AbstractAsyncContextManager[ExecSession] = self.client.exec(start)
-        session = self.thread.wait(_entered(context))
+        session = self.thread.wait(_enter_context(context))
         try:
             yield SyncExecSession(session, self)
         finally:
-            self.thread.wait(_left(context))
+            self.thread.wait(_exit_context(context))
 
     def iterate(self, source: AsyncIterator[_V]) -> Iterator[_V]:
-        """Yield what an iterator of the asyncio client yields; closing this one closes it."""
+        """Wrap an async iterator in a blocking one; closing the wrapper closes the source."""
         try:
             while True:
                 try:
@@ -255,15 +255,15 @@ async def _next(source: AsyncIterator[_V]) -> _V:
     return await anext(source)
 
 
-async def _entered(context: AbstractAsyncContextManager[_V]) -> _V:
+async def _enter_context(context: AbstractAsyncContextManager[_V]) -> _V:
     return await context.__aenter__()
 
 
-async def _left(context: AbstractAsyncContextManager[Any]) -> None:
+async def _exit_context(context: AbstractAsyncContextManager[Any]) -> None:
     await context.__aexit__(None, None, None)
 
 
-async def _pieces(archive: Iterator[bytes]) -> AsyncIterator[bytes]:
-    """Yield what an iterator yields, which may block."""
+async def _as_async_iterator(archive: Iterator[bytes]) -> AsyncIterator[bytes]:
+    """Wrap a blocking iterator in an async one."""
     while (piece := await asyncio.to_thread(next, archive, None)) is not None:
         yield piece

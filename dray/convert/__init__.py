@@ -1,11 +1,11 @@
-"""Model to protobuf and back: the only package that knows both.
+"""Converts model dataclasses to protobuf messages and back.
 
     message = to_proto(spec, spec_pb2.ServiceSpec)
     spec = from_proto(message, ServiceSpec)
 
-Total: every field of every message in `spec.proto` and `state.proto` has a field of the same name
-in `dray.model`, and the other way round; a test walks both. What a peer sent is not trusted:
-malformed input raises `InvalidRequest` with the path of the field, and nothing else.
+Every field in `spec.proto` and `state.proto` has a field of the same name in `dray.model`, and vice
+versa; a test checks both. Input from a peer is untrusted: malformed input raises only
+`InvalidRequest`, with the path of the field.
 """
 
 from dray.convert.codec import (

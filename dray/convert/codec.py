@@ -1,8 +1,8 @@
-"""Converts dataclasses of the model into the messages of the same name, and back.
+"""Converts model dataclasses to the protobuf messages of the same name, and back.
 
-For each class a `_Codec` is built once from its type hints and the message's descriptor: one row a
-field. Names must agree, so building is also the check that the two sides belong together; what
-cannot be derived from a type hint is in the tables below.
+A `_Codec` is built once per class from its type hints and the message descriptor. Field names must
+match, so building it also checks that model and schema agree; what a type hint cannot express is in
+the tables below.
 
 Presence: a field of the model whose absence differs from zero (it may be None, or its default is
 not zero) is `optional` on the wire and always sent when it has a value; any other is sent unless it
@@ -75,11 +75,11 @@ _SCALARS: Final = {
     bytes: fields.BYTES,
     float: fields.FLOAT,
 }
-# Pairs of text that are no map: order counts, or a key may occur twice.
+# String pairs that are not maps: order matters, or keys may repeat.
 _PAIRS: Final = frozenset({("ContainerSpec", "extra_hosts"), ("Endpoint", "aliases")})
-# What an absent field without a default is; ids, enumerations and messages have no zero.
+# Values of absent fields without a default; ids, enumerations and messages have no zero.
 _ZEROS: Final = {str: "", int: 0, float: 0.0, bool: False, bytes: b""}
-_AS_THEY_ARE: Final = (str, int, bool, bytes)
+_PASSTHROUGH_TYPES: Final = (str, int, bool, bytes)
 _DEPTH_MAX: Final = 32  # messages in messages: the contract's deepest has 6
 
 
@@ -96,7 +96,7 @@ def register(file: FileDescriptor) -> None:
 
 
 def to_bytes(value: object) -> bytes:
-    """Return the serialised message that says what `value` says.
+    """Serialize a dataclass as its protobuf message.
 
     Raises:
         InvalidRequest: As `to_proto`.
@@ -105,7 +105,7 @@ def to_bytes(value: object) -> bytes:
 
 
 def from_bytes(data: bytes, cls: type[ModelT], *, name: str = "") -> ModelT:
-    """Return the instance of `cls` that the serialised message says.
+    """Deserialize a protobuf message into an instance of `cls`.
 
     Raises:
         InvalidRequest: As `parse` and `from_proto`.
@@ -114,33 +114,33 @@ def from_bytes(data: bytes, cls: type[ModelT], *, name: str = "") -> ModelT:
 
 
 def to_proto(value: object, message_type: type[MessageT]) -> MessageT:
-    """Return the message that says what `value` says.
+    """Convert a dataclass to its protobuf message.
 
     Args:
         value: An instance of a class of the model.
         message_type: The generated class of the same name.
 
     Raises:
-        InvalidRequest: A value has no form on the wire: a number out of range, text that is none,
-            a malformed id, a list of more than `LIST_ITEMS_MAX`. The message names its path.
+        InvalidRequest: A value cannot be encoded: a number out of range, invalid Unicode, a
+            malformed id, a list of more than `LIST_ITEMS_MAX`. The message names its path.
     """
     codec = _codec(type(value))
     assert codec.descriptor is message_type.DESCRIPTOR, (type(value), message_type)
     try:
         return message_type(**codec.encode(value))
     except Problem as problem:
-        raise _invalid(problem, "") from None
+        raise _to_invalid_request(problem, "") from None
 
 
 def from_proto(message: Message, cls: type[ModelT], *, name: str = "") -> ModelT:
-    """Return the instance of `cls` that says what `message` says.
+    """Convert a protobuf message to an instance of `cls`.
 
     Fields that this version does not know are ignored: see `refuse_unknown_fields`.
 
     Args:
         message: A message from a peer, not to be trusted.
         cls: The model's class of the same name.
-        name: What the message is to its reader, the beginning of a path in errors: "project".
+        name: The root of field paths in errors, such as "project".
 
     Raises:
         InvalidRequest: Something is missing, out of range or unknown. The message and
@@ -151,7 +151,7 @@ def from_proto(message: Message, cls: type[ModelT], *, name: str = "") -> ModelT
     try:
         value = codec.decode(message)
     except Problem as problem:
-        raise _invalid(problem, name) from None
+        raise _to_invalid_request(problem, name) from None
     assert isinstance(value, cls), type(value)
     return value
 
@@ -160,7 +160,7 @@ def parse(data: bytes, message_type: type[MessageT]) -> MessageT:
     """Return the message in `data`, not yet checked in any other way.
 
     Raises:
-        InvalidRequest: The bytes are no such message.
+        InvalidRequest: The bytes are not a valid message of that type.
     """
     try:
         return message_type.FromString(data)
@@ -195,7 +195,7 @@ class Oneof(Generic[ModelT, MessageT]):
         try:
             return self._message_type(**others, **{name: _codec(type(value)).encode(value)})
         except Problem as problem:
-            raise _invalid(problem, name) from None
+            raise _to_invalid_request(problem, name) from None
 
     def from_proto(self, message: MessageT) -> ModelT | None:
         """Return the value in a message; None: it has none that this version knows.
@@ -211,7 +211,7 @@ class Oneof(Generic[ModelT, MessageT]):
 def refuse_unknown_fields(message: Message, *, name: str = "") -> None:
     """Refuse a message that holds fields which this version of dray does not know.
 
-    For what users ask: a newer client's wish must not be dropped in silence.
+    Used for user requests, so that a newer client's option is never silently ignored.
 
     Raises:
         InvalidRequest: Naming the message and the number of the field.
@@ -219,7 +219,7 @@ def refuse_unknown_fields(message: Message, *, name: str = "") -> None:
     try:
         _refuse_unknown(message, _DEPTH_MAX)
     except Problem as problem:
-        raise _invalid(
+        raise _to_invalid_request(
             problem, name, hint="the client is newer than the scheduler; upgrade the schedulers"
         ) from None
 
@@ -235,8 +235,8 @@ def _message_class(cls: type[Any]) -> type[Message]:
 
 
 @dataclass(frozen=True, slots=True)
-class _Row:
-    """One field: its name on both sides, how it is converted, whether zero is sent, too."""
+class _FieldCodec:
+    """How one field is converted: its name, its converter, and whether zero is sent."""
 
     name: str
     kind: Kind
@@ -251,15 +251,15 @@ class _Codec:
         cls: The class.
         descriptor: Its message.
         rows: Its fields.
-        readers: Name and `decode` of each, by its descriptor (one object a field for good); None
-            in place of `decode`: the message holds the value as the model does.
-        zeros: What fields without a default are when absent.
+        readers: Name and `decode` of each field, by its descriptor; `decode` is None when the value
+            needs no conversion.
+        zeros: Values of absent fields that have no default.
         required: Fields that may not be absent.
     """
 
     cls: type[Any]
     descriptor: Descriptor
-    rows: tuple[_Row, ...]
+    rows: tuple[_FieldCodec, ...]
     readers: dict[FieldDescriptor, tuple[str, Callable[[Any], Any] | None]]
     zeros: dict[str, Any]
     required: tuple[str, ...]
@@ -313,12 +313,12 @@ def _build(cls: type[Any]) -> _Codec:
     hints = typing.get_type_hints(cls)
     names = [field.name for field in dataclasses.fields(cls)]
     assert names == [field.name for field in descriptor.fields], (cls, descriptor.full_name)
-    rows: list[_Row] = []
+    rows: list[_FieldCodec] = []
     zeros: dict[str, Any] = {}
     required: list[str] = []
     for field, proto in zip(dataclasses.fields(cls), descriptor.fields, strict=True):
         hint, is_optional = _without_none(hints[field.name])
-        rows.append(_row(cls, hint, is_optional, proto))
+        rows.append(_field_codec(cls, hint, is_optional, proto))
         if field.default is MISSING and field.default_factory is MISSING:
             zero = None if is_optional else _zero(hint)
             if zero is MISSING:
@@ -328,7 +328,7 @@ def _build(cls: type[Any]) -> _Codec:
         else:
             _check_default(field.default, proto)
     readers = {
-        proto: (row.name, None if row.kind.decode in _AS_THEY_ARE else row.kind.decode)
+        proto: (row.name, None if row.kind.decode in _PASSTHROUGH_TYPES else row.kind.decode)
         for proto, row in zip(descriptor.fields, rows, strict=True)
     }
     return _Codec(cls, descriptor, tuple(rows), readers, zeros, tuple(required))
@@ -347,15 +347,17 @@ def _is_view(cls: type[Any]) -> bool:
     return cls.__module__.startswith("dray.views")
 
 
-def _row(cls: type[Any], hint: Any, is_optional: bool, proto: FieldDescriptor) -> _Row:
+def _field_codec(
+    cls: type[Any], hint: Any, is_optional: bool, proto: FieldDescriptor
+) -> _FieldCodec:
     """Return how one field is converted, after checking that both sides mean the same."""
     kind = _kind(cls, hint, is_optional, proto)
     assert kind.proto_type == proto.type, (cls, proto.full_name)
     is_list = get_origin(hint) is tuple and kind is not fields.STRING_LIST
     assert is_list == proto.is_repeated, (cls, proto.full_name)
     assert proto.has_presence or not is_optional or _has_empty_form(hint), (cls, proto.full_name)
-    # Interned, as the names of a constructor's arguments are: it finds those by identity.
-    return _Row(sys.intern(proto.name), kind, proto.has_presence)
+    # Interned, because keyword arguments are matched by identity first.
+    return _FieldCodec(sys.intern(proto.name), kind, proto.has_presence)
 
 
 def _kind(cls: type[Any], hint: Any, is_optional: bool, proto: FieldDescriptor) -> Kind:
@@ -451,7 +453,7 @@ def _items(descriptor: FieldDescriptor, value: Any) -> Iterator[tuple[tuple[str,
         yield (), value
 
 
-def _invalid(problem: Problem, name: str, *, hint: str = "") -> InvalidRequest:
+def _to_invalid_request(problem: Problem, name: str, *, hint: str = "") -> InvalidRequest:
     path = name
     for part in reversed(problem.path):
         path += part if part.startswith("[") or not path else f".{part}"

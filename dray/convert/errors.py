@@ -1,4 +1,4 @@
-"""Carries a `DrayError` through a refused gRPC call.
+"""Encodes a `DrayError` as a gRPC status with trailing metadata, and decodes it.
 
 The gRPC status carries code and message; an `ErrorDetail` in the trailing metadata carries the
 rest. A peer that sends no detail, or a newer one, still gives a `DrayError` of the right code.
@@ -35,18 +35,21 @@ _CLASSES: Final[dict[str, type[DrayError]]] = {
 def error_to_proto(error: DrayError) -> types_pb2.ErrorDetail:
     """Return the detail of an error, at most `ERROR_DETAIL_BYTES_MAX` when serialised.
 
-    Long texts are cut, and the context ends where it would not fit any more.
+    Long strings are truncated, and context entries that do not fit are dropped.
     """
     name = next(cls.__name__ for cls in type(error).__mro__ if cls.__name__ in _CLASSES)
     detail = types_pb2.ErrorDetail(
         name=name,
-        message=_text(error.message, _MESSAGE_LENGTH_MAX),
-        hint=_text(error.hint, _HINT_LENGTH_MAX),
+        message=_truncate(error.message, _MESSAGE_LENGTH_MAX),
+        hint=_truncate(error.hint, _HINT_LENGTH_MAX),
         retryable=error.retryable,
     )
     for key, value in error.context.items():
         pair = detail.context.add()
-        pair.key, pair.value = _text(key, _HINT_LENGTH_MAX), _text(value, _MESSAGE_LENGTH_MAX)
+        pair.key, pair.value = (
+            _truncate(key, _HINT_LENGTH_MAX),
+            _truncate(value, _MESSAGE_LENGTH_MAX),
+        )
         if detail.ByteSize() > ERROR_DETAIL_BYTES_MAX:
             del detail.context[-1]
             break
@@ -81,6 +84,6 @@ def error_from_proto(code: int, message: str, detail: bytes | None) -> DrayError
 _KNOWN_CODES: Final = frozenset(code.value for code in ErrorCode)
 
 
-def _text(text: str, length_max: int) -> str:
+def _truncate(text: str, length_max: int) -> str:
     clean = text.encode(errors="replace").decode()
     return clean if len(clean) <= length_max else clean[: length_max - 1] + "…"

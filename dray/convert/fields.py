@@ -1,8 +1,8 @@
 """Converts single field values between model and protobuf.
 
-A *kind* is a pair of functions: `encode` turns a model value into what a message's constructor
-takes, `decode` turns what a message holds into a model value. Both raise `Problem` for a value that
-cannot be converted; whoever calls them adds where it stands.
+A `Kind` is a pair of functions: `encode` turns a model value into a message constructor argument,
+`decode` turns a message value into a model value. Both raise `Problem` for a value that cannot be
+converted; callers add the field path.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ __all__ = [
 ]
 
 LIST_ITEMS_MAX: Final = 10_000  # items of one list: above every documented limit of the contract
-IDS_KEPT: Final = 1_024  # ids lately converted: a task is named twice, a node by all of its tasks
+IDS_KEPT: Final = 1_024  # cached id conversions: task and node ids repeat within a message
 
 _INT_BITS: Final = {FieldDescriptor.TYPE_INT32: 32, FieldDescriptor.TYPE_INT64: 64}
 
@@ -48,11 +48,11 @@ class Problem(Exception):
 
     Attributes:
         text: What is wrong with it, to follow the field's path.
-        path: Where it stands, innermost first: field names and "[index]".
+        path: The field path, innermost first: field names and "[index]".
     """
 
     def __init__(self, text: str, *path: str) -> None:
-        """Say what is wrong; the path grows while the exception rises."""
+        """Record the problem; callers extend the path as the exception propagates."""
         super().__init__(text)
         self.text = text
         self.path: list[str] = list(path)
@@ -60,7 +60,7 @@ class Problem(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """How values of one kind are converted.
+    """The converter of one field type.
 
     Attributes:
         encode: Model value to constructor argument.
@@ -74,7 +74,7 @@ class Kind:
 
 
 def int_kind(proto_type: int) -> Kind:
-    """Return the kind of whole numbers that fit into the given protobuf type."""
+    """Return the kind of integers that fit into the given protobuf type."""
     assert proto_type in _INT_BITS, proto_type
     bits = _INT_BITS[proto_type]
     low, high = -(2 ** (bits - 1)), 2 ** (bits - 1) - 1
@@ -192,7 +192,7 @@ BOOL: Final = Kind(bool, bool, FieldDescriptor.TYPE_BOOL)
 BYTES: Final = Kind(bytes, bytes, FieldDescriptor.TYPE_BYTES)
 FLOAT: Final = Kind(_encode_float, _encode_float, FieldDescriptor.TYPE_DOUBLE)
 ID: Final = Kind(_encode_id, _decode_id, FieldDescriptor.TYPE_BYTES)
-# Pairs in an order that means something, keys perhaps more than once; and maps, sorted by key.
+# Ordered pairs whose keys may repeat; and maps, sorted by key.
 PAIRS: Final = Kind(_encode_pairs, _decode_pairs, FieldDescriptor.TYPE_MESSAGE)
 STRING_MAP: Final = Kind(_encode_pairs, _decode_map, FieldDescriptor.TYPE_MESSAGE)
 # A list that may be absent, which is not the same as an empty one.

@@ -1,7 +1,7 @@
-"""Converts the messages of a node's stream, for both ends.
+"""Converts the messages of the node-to-leader stream to protobuf and back.
 
-A message that this version does not know is read as None: a newer peer sent it. `to_bytes` and
-`from_bytes` are those of `dray.convert`; from here they also take what such messages are made of.
+An unknown message, sent by a newer peer, is decoded as None. Importing this module registers the
+node messages, so the re-exported `to_bytes` and `from_bytes` accept them too.
 """
 
 from __future__ import annotations

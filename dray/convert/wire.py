@@ -1,6 +1,6 @@
-"""Limits and numbers that the wire contract fixes: the table of proto/README.md, in code.
+"""Defines the wire protocol's minor version and size limits, as listed in proto/README.md.
 
-Sender and receiver both keep them: a sender never makes what is larger, a receiver refuses it.
+Both sides enforce the limits: a sender never exceeds them, and a receiver rejects what does.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ __all__ = [
     "too_large",
 ]
 
-WIRE_MINOR: Final = 8  # raised with every addition that a peer may want to know of before using it
+WIRE_MINOR: Final = 8  # raised with every addition that a peer must detect before using it
 MESSAGE_BYTES_MAX: Final = 4_194_304  # gRPC's own default of what a receiver takes
 PAGE_ITEMS_MAX: Final = 1_000  # items of one page: about 1 MiB of tasks, well below a message
-CHUNK_BYTES_MAX: Final = 65_536  # a piece of output, log line or archive: flow control stays fine
+CHUNK_BYTES_MAX: Final = 65_536  # a chunk of output, logs or an archive; small for flow control
 CONTENT_BYTES_MAX: Final = 500_000  # a config or secret, as Docker limits them
 SERVICE_SPEC_BYTES_MAX: Final = 262_144  # a service: 15 of the largest share one message
-PART_BYTES: Final = 1_048_576  # of what travels in parts: each ends with the item that exceeds it
+PART_BYTES: Final = 1_048_576  # of a chunked transfer; a chunk ends with the item that exceeds it
 PROJECT_BYTES_MAX: Final = 536_870_912  # a project: a quarter of what etcd holds by default
 
 
 def too_large(service: str, size_bytes: int, environment_bytes: int) -> InvalidRequest:
-    """Return what is said of a service above `SERVICE_SPEC_BYTES_MAX`.
+    """Return the error for a service larger than `SERVICE_SPEC_BYTES_MAX`.
 
     Args:
         service: Its name.

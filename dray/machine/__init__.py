@@ -1,1 +1,1 @@
-"""What several programs ask of the machine that they run on: tools, firewalls, networks."""
+"""Host inspection shared by the CLI and the daemons: system tools, firewalls and routes."""

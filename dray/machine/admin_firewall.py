@@ -1,4 +1,4 @@
-"""Asks the administrator's firewall tools whether they are active, and what they let in."""
+"""Queries ufw and firewalld: whether they are active, and which ports they allow."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from dray.machine.tools import run_tool
 
 __all__ = ["active_tools", "listed_ports"]
 
-_ASKED: Final = {
+_STATUS_COMMANDS: Final = {
     "ufw": (("ufw", "status"), "Status: active"),
     "firewalld": (("firewall-cmd", "--state"), "running"),
 }
 
 
 def active_tools() -> tuple[str, ...]:
-    """Return those of `TOOLS` that are active on this machine; blocks."""
+    """Return those of `TOOLS` that are active on this host; blocks."""
     return tuple(tool for tool in TOOLS if _is_active(tool))
 
 
 def _is_active(tool: str) -> bool:
-    command, sign = _ASKED[tool]
+    command, sign = _STATUS_COMMANDS[tool]
     try:
         return sign in run_tool(*command).splitlines()
     except DrayError:  # not installed, or not running
@@ -30,7 +30,7 @@ def _is_active(tool: str) -> bool:
 
 
 def listed_ports(tool: str) -> str:
-    """Return what an active tool says of the ports that it opens, for `closed_ports`; blocks.
+    """Return an active firewall's listing of open ports, for `closed_ports`; blocks.
 
     Raises:
         DrayError: It failed.

@@ -1,4 +1,4 @@
-"""Finds settings that will stop containers when the Docker Engine restarts or the machine boots."""
+"""Detects host settings that would stop containers at the next Docker restart or reboot."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ _KEEP_FORWARDING: Final = "echo net.ipv4.ip_forward=1 >/etc/sysctl.d/90-dray.con
 def restart_problems(
     info: Mapping[str, object], *, keeps_forwarding: bool, has_settings: bool = True
 ) -> Iterator[tuple[str, str]]:
-    """Yield each problem that will come, with what prevents it.
+    """Yield each problem with the command that fixes it.
 
     Args:
-        info: What the Docker Engine says of itself.
-        keeps_forwarding: Whether the machine will forward packets after its next boot.
-        has_settings: Whether the engine has a file of settings.
+        info: The output of `docker info`.
+        keeps_forwarding: Whether the host will forward packets after its next boot.
+        has_settings: Whether daemon.json exists.
     """
     if info.get("LiveRestoreEnabled") is False:
         swarm = info.get("Swarm")
         is_swarm = isinstance(swarm, dict) and swarm.get("LocalNodeState") == "active"
-        mended = (
+        fix = (
             f'add "live-restore": true to {_ENGINE_SETTINGS}, then: systemctl reload docker'
             if has_settings
             else f"echo '{_LIVE_RESTORE}' >{_ENGINE_SETTINGS} && systemctl reload docker"
@@ -39,7 +39,7 @@ def restart_problems(
         yield (
             "containers stop whenever the Docker Engine restarts (live-restore is "
             f"off{', as Swarm mode excludes it' if is_swarm else ''})",
-            f"docker swarm leave; {mended}" if is_swarm else mended,
+            f"docker swarm leave; {fix}" if is_swarm else fix,
         )
     firewall = info.get("FirewallBackend")
     driver = str(firewall.get("Driver", "")) if isinstance(firewall, dict) else ""
@@ -52,21 +52,21 @@ def restart_problems(
 
 
 def has_engine_settings() -> bool:
-    """Return whether the Docker Engine has a file of settings."""
+    """Return whether Docker's daemon.json exists."""
     return _ENGINE_SETTINGS.exists()
 
 
 def is_forwarding_kept(
     folders: Iterable[str] = SYSCTL_FOLDERS, file: Path = Path("/etc/sysctl.conf")
 ) -> bool:
-    """Return whether a file that is read at boot lets the machine forward packets."""
+    """Return whether a sysctl file enables IP forwarding at boot."""
     files = [file]
-    for folder in folders:
-        files += Path(folder).glob("*.conf")
-    return any(_FORWARDING.search(_text(each)) for each in files)
+    for directory in folders:
+        files += Path(directory).glob("*.conf")
+    return any(_FORWARDING.search(_read_text(file)) for file in files)
 
 
-def _text(file: Path) -> str:
+def _read_text(file: Path) -> str:
     try:
         return file.read_text(errors="replace")
     except OSError:

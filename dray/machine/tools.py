@@ -1,4 +1,4 @@
-"""Runs the machine's network tools, with a time limit."""
+"""Runs system tools such as `ip` and `nft` as subprocesses, with a timeout."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ def run_tool(*argv: str, text: str = "") -> str:
 
     Raises:
         FailedPrecondition: It is not installed; the hint names the package.
-        DeadlineExceeded: It was killed at the time limit, and may have done its work or not.
-        CommandFailed: It ended with an error.
+        DeadlineExceeded: It was killed at the timeout, and may or may not have taken effect.
+        CommandFailed: It exited with an error.
     """
     try:
         done = subprocess.run(
@@ -56,6 +56,6 @@ def run_tool(*argv: str, text: str = "") -> str:
     except subprocess.TimeoutExpired as error:
         raise DeadlineExceeded(f"{argv[0]} did not end within {TOOL_TIMEOUT_S:g} s") from error
     if done.returncode:
-        said = " ".join((done.stderr or done.stdout).split())[:SAID_CHARACTERS_MAX]
-        raise CommandFailed(f"{' '.join(argv)}: {said or f'exit status {done.returncode}'}")
+        output = " ".join((done.stderr or done.stdout).split())[:SAID_CHARACTERS_MAX]
+        raise CommandFailed(f"{' '.join(argv)}: {output or f'exit status {done.returncode}'}")
     return done.stdout

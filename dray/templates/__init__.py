@@ -1,9 +1,8 @@
-"""Templates in Go's language, for Swarm's placeholders. Pure.
+"""Implements Go templates, for Swarm placeholders such as `{{.Task.Slot}}`. Pure.
 
-`syntax` reads them, `functions` has the language's values and functions, `execute` fills them in,
-and `swarm` says what the placeholders stand for and where they may be.
+`syntax` parses them, `functions` defines values and built-in functions, `execute` renders them, and
+`swarm` defines the placeholders and where they may appear.
 
-Written here because the libraries there are would be no smaller a risk: `gotpl` had one release,
-"planning" by its own words, with 27,000 lines and four dependencies; the others load a library
-built from Go.
+No library is used, because the available ones are no smaller a risk: `gotpl` had one release, with
+the status "planning", 27,000 lines and four dependencies; the others load a library built from Go.
 """

@@ -1,4 +1,4 @@
-"""Fills in a template that was read, within bounds of work and length."""
+"""Renders a parsed Go template, with limits on CPU work and output length."""
 
 from __future__ import annotations
 
@@ -32,26 +32,26 @@ _Getter: TypeAlias = Callable[[], Value]
 
 
 def run(template: Template, given: Value, functions: Mapping[str, Function] | None = None) -> str:
-    """Return what a template writes.
+    """Render a template.
 
     Args:
         template: The template.
-        given: What `.` and `$` are at its beginning.
-        functions: Functions beside those of the language.
+        given: The initial value of `.` and `$`.
+        functions: Functions in addition to the built-in ones.
 
     Raises:
-        Fault: It asks for what is not there, or for too much.
+        Fault: It refers to something that does not exist, or exceeds a limit.
     """
     work_max = WORK_MAX + _WORK_PER_CHARACTER * template.length
-    return _Run(given, {**FUNCTIONS, **(functions or {})}, work_max).text(template.nodes)
+    return _Renderer(given, {**FUNCTIONS, **(functions or {})}, work_max).text(template.nodes)
 
 
-class _Jumped(Exception):
-    """A `break` or `continue` on its way to its range."""
+class _LoopJump(Exception):
+    """Unwinds a `break` or `continue` to its range."""
 
 
-class _Run:
-    """One run of a template."""
+class _Renderer:
+    """The state of one rendering of a template."""
 
     def __init__(self, given: Value, functions: Mapping[str, Function], work_max: int) -> None:
         self._functions = functions
@@ -83,7 +83,7 @@ class _Run:
                 case str():
                     self._write(node)
                 case Jump(word=word):
-                    raise _Jumped(word)
+                    raise _LoopJump(word)
                 case _:
                     pipeline = node.pipeline if isinstance(node, Block) else node
                     try:
@@ -115,14 +115,14 @@ class _Run:
             self._nodes(node.otherwise, dot)
         names = node.pipeline.variables
         begun = len(self._variables)
-        for key, each in entries:
+        for key, item in entries:
             self._spend(_OPERAND_WORK)
-            values = (key, each) if len(names) == 2 else (each,)
+            values = (key, item) if len(names) == 2 else (item,)
             for name, one in zip(names, values, strict=False):
                 self._set(name, one, is_new=node.pipeline.is_new)
             try:
-                self._nodes(node.then, each)
-            except _Jumped as jumped:
+                self._nodes(node.then, item)
+            except _LoopJump as jumped:
                 if jumped.args[0] == "break":
                     break
             finally:
@@ -159,20 +159,20 @@ class _Run:
             case Dot(path=path):
                 return _field(dot, path, "")
             case Variable(name=name, path=path):
-                found = [value for known, value in self._variables if known == name]
-                if not found:
+                matches = [value for known, value in self._variables if known == name]
+                if not matches:
                     raise Fault(f"there is no variable {name} here")
-                return _field(found[-1], path, name)
+                return _field(matches[-1], path, name)
             case Nested(pipeline=pipeline, path=path):
                 return _field(self._pipeline(pipeline, dot), path, "(…)")
             case Call():
                 return self._call(operand, dot, ())
 
     def _call(self, call: Call, dot: Value, last: tuple[Value, ...]) -> Value:
-        if call.name in ("and", "or"):  # what decides ends it: the rest is not looked at
-            return self._junction(call, dot, last)
-        values = (*(self._operand(each, dot) for each in call.values), *last)
-        self._spend(sum(len(each) for each in values if isinstance(each, str)))
+        if call.name in ("and", "or"):  # short-circuit evaluation
+            return self._eval_and_or(call, dot, last)
+        values = (*(self._operand(value, dot) for value in call.values), *last)
+        self._spend(sum(len(value) for value in values if isinstance(value, str)))
         try:
             value = self._functions[call.name](*values)
         except Fault as fault:
@@ -183,7 +183,7 @@ class _Run:
                 raise Fault(f"{call.name}: the result has more than {LENGTH_MAX} characters")
         return value
 
-    def _junction(self, call: Call, dot: Value, last: tuple[Value, ...]) -> Value:
+    def _eval_and_or(self, call: Call, dot: Value, last: tuple[Value, ...]) -> Value:
         value: Value = None
         for each in call.values:
             value = self._operand(each, dot)
@@ -210,7 +210,7 @@ def _field(value: Value, path: tuple[str, ...], shown_path: str) -> Value:
 
 
 def _entries(value: Value) -> list[tuple[Value, Value]]:
-    """Return what a range goes through: entries by key, or numbers from 0."""
+    """Return the items that a range iterates over: entries sorted by key, or numbers from 0."""
     if isinstance(value, Mapping):
         return sorted(value.items())
     if isinstance(value, int) and not isinstance(value, bool):

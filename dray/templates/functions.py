@@ -1,6 +1,6 @@
-"""The values and functions of Go's template language.
+"""Defines the value types and built-in functions of Go templates.
 
-Bytes that are no UTF-8 are in texts as Python's `surrogateescape` has them.
+Strings hold bytes that are not valid UTF-8 as `surrogateescape` characters.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _HTML: Final = str.maketrans(
 
 
 class Group:
-    """Fields that belong together, such as those of `.Node`."""
+    """A struct value with named fields, such as `.Node`."""
 
     __slots__ = ("_fields",)
 
@@ -50,15 +50,15 @@ class Group:
         """
         if name in self._fields:
             return self._fields[name]
-        by_form = {each.lower(): each for each in self._fields}
+        by_form = {key.lower(): key for key in self._fields}
         close = difflib.get_close_matches(name.lower()[:64], by_form, n=1)
-        known = ", ".join(f"{path}.{each}" for each in self._fields)
+        known = ", ".join(f"{path}.{key}" for key in self._fields)
         hint = f"did you mean {path}.{by_form[close[0]]}?" if close else f"there are {known}"
         raise Fault(f"there is no {path}.{name}", hint)
 
 
 Value: TypeAlias = "str | int | Group | Mapping[str, str] | None"
-"""What a template computes with; truth values are `bool`."""
+"""A template value; booleans are `bool`."""
 
 Function: TypeAlias = Callable[..., Value]
 
@@ -69,7 +69,7 @@ def is_true(value: Value) -> bool:
 
 
 def shown(value: Value) -> str:
-    """Return a value as a template writes it.
+    """Format a value for template output.
 
     Raises:
         Fault: It is a group of fields.
@@ -91,7 +91,7 @@ def _is_number(value: Value) -> bool:
     return isinstance(value, int) and not isinstance(value, bool)
 
 
-def _kind(value: Value) -> str:
+def _type_name(value: Value) -> str:
     if isinstance(value, bool):
         return "a truth value"
     kinds = {str: "text", int: "a number", type(None): "nil"}
@@ -109,10 +109,12 @@ def _equal(*values: Value) -> bool:
     for other in values[1:]:
         if isinstance(first, Group | Mapping) or isinstance(other, Group | Mapping):
             raise Fault("several fields cannot be compared")
-        if None not in (first, other) and _kind(first) != _kind(other):
+        if None not in (first, other) and _type_name(first) != _type_name(other):
             text = next(each for each in (first, other) if not isinstance(each, str))
-            hint = f'write "{shown(text)}"' if "text" in (_kind(first), _kind(other)) else ""
-            raise Fault(f"{_kind(first)} cannot be compared with {_kind(other)}", hint)
+            hint = (
+                f'write "{shown(text)}"' if "text" in (_type_name(first), _type_name(other)) else ""
+            )
+            raise Fault(f"{_type_name(first)} cannot be compared with {_type_name(other)}", hint)
         if first == other:
             return True
     return False
@@ -133,7 +135,7 @@ def _less(*values: Value) -> bool:
     if isinstance(first, str) and isinstance(second, str):
         return first < second
     if not isinstance(first, int) or not isinstance(second, int) or isinstance(first, bool):
-        raise Fault(f"{_kind(first)} has no order")
+        raise Fault(f"{_type_name(first)} has no order")
     return first < second
 
 
@@ -156,13 +158,13 @@ def _index(*values: Value) -> Value:
         elif isinstance(value, str) and isinstance(key, int) and _is_number(key):
             value = _bytes(value, key, key + 1)[0]
         else:
-            raise Fault(f"{_kind(value)} has no entries by {_kind(key)}")
+            raise Fault(f"{_type_name(value)} has no entries by {_type_name(key)}")
     return value
 
 
 def _slice(*values: Value) -> str:
     text, *ends = values or (None,)
-    numbers = [each for each in ends if isinstance(each, int) and _is_number(each)]
+    numbers = [end for end in ends if isinstance(end, int) and _is_number(end)]
     if not isinstance(text, str) or len(numbers) < len(ends) or len(ends) > 2:
         raise Fault("needs a text and two numbers")
     size_bytes = _len(text)
@@ -188,7 +190,7 @@ def _len(*values: Value) -> int:
 
 
 def _print(*values: Value) -> str:
-    """Write values one after the other, with a space between two that are no text."""
+    """Concatenate values, with a space between two that are not strings."""
     text, before = "", ""
     for index, value in enumerate(values):
         is_text = isinstance(value, str)
@@ -213,7 +215,7 @@ def _printf(*values: Value) -> str:
             return "%"
         if not left:
             raise Fault(f"a value for {found[0]} is missing")
-        text = _formatted(left.pop(0), verb, flags, precision, found[0])
+        text = _format_verb(left.pop(0), verb, flags, precision, found[0])
         size = int(width[:9] or 0)
         if size > WIDTH_MAX:
             raise Fault(f"{found[0]} is wider than {WIDTH_MAX}")
@@ -227,7 +229,7 @@ def _printf(*values: Value) -> str:
     return text
 
 
-def _formatted(value: Value, verb: str, flags: str, precision: str | None, whole: str) -> str:
+def _format_verb(value: Value, verb: str, flags: str, precision: str | None, whole: str) -> str:
     length = None if precision is None else int(precision[:9] or 0)
     if verb in _NUMBERS and isinstance(value, int) and not isinstance(value, bool):
         sign = "+" if "+" in flags else " " if " " in flags else ""
@@ -241,26 +243,28 @@ def _formatted(value: Value, verb: str, flags: str, precision: str | None, whole
             case "s":
                 return value[:length]
             case "q":
-                return f'"{_escaped(value[:length])}"'
+                return f'"{_escape(value[:length])}"'
             case "x" | "X":
                 digits = value.encode(errors="surrogateescape")[:length].hex()
                 return digits if verb == "x" else digits.upper()
     if verb not in "vtsqxXdob" or not verb:
         raise Fault(f"{whole} is not supported", "write %s, %d or %v")
-    raise Fault(f"{whole} does not fit {_kind(value)}", "write %s" if verb == "d" else "write %v")
+    raise Fault(
+        f"{whole} does not fit {_type_name(value)}", "write %s" if verb == "d" else "write %v"
+    )
 
 
-def _escaped(text: str) -> str:
-    """Return a text as Go writes it between quotes."""
+def _escape(text: str) -> str:
+    """Return a string as Go writes it between quotes."""
     return "".join(
-        _ESCAPES.get(each) or (each if each.isprintable() else f"\\x{ord(each):02x}")
-        for each in text
+        _ESCAPES.get(char) or (char if char.isprintable() else f"\\x{ord(char):02x}")
+        for char in text
     )
 
 
 def _join(*values: Value) -> str:
-    """Join texts with the first one; Swarm adds it to the language."""
-    texts = [each for each in values if isinstance(each, str)]
+    """Join strings with the first one; Swarm adds it to the language."""
+    texts = [value for value in values if isinstance(value, str)]
     if not texts or len(texts) < len(values):
         raise Fault("needs texts, the one between them first")
     if len(texts[0]) * len(texts) > LENGTH_MAX:
@@ -269,7 +273,7 @@ def _join(*values: Value) -> str:
 
 
 FUNCTIONS: Final[Mapping[str, Function]] = {
-    "and": lambda *values: None,  # both are done where they stand, which need not look at all
+    "and": lambda *values: None,  # `execute` evaluates both itself, to short-circuit
     "or": lambda *values: None,
     "not": _not,
     "eq": _equal,

@@ -1,15 +1,15 @@
-"""Fills in Swarm's placeholders, such as `{{.Task.Slot}}`, in what a task runs.
+"""Expands Swarm's placeholders, such as `{{.Task.Slot}}`, in a task's container spec.
 
-The same code checks a file, with values made up for a task, and makes a container. As in Swarm
-(`template` in moby/swarmkit), placeholders are in `hostname`, in the values of `environment`, in
-mounts and volumes, and in configs and secrets with `template_driver: golang`; nowhere else.
+The same code validates a Compose file, with dummy task values, and creates a container. As in Swarm
+(`template` in moby/swarmkit), placeholders work only in `hostname`, the values of `environment`,
+mounts, volumes, and configs and secrets with `template_driver: golang`.
 
-It differs where Swarm is of no help: `env` in a config gives the value that the container sees, not
-the text with its placeholders; and a variable that is no template of Swarm's at all stays as it is,
-since Compose files hand templates to other programs there.
+Two differences from Swarm: `env` in a config returns the expanded value that the container sees;
+and an environment variable that is not a Swarm template stays unchanged, since Compose files use
+those to pass templates to other programs.
 
-Only containers that are marked so (`ContainerSpec.placeholders`) have placeholders: in what earlier
-releases have stored, and in what programs write without that mark, `{{` is text like any other.
+Only containers with `ContainerSpec.placeholders` set are expanded. In specs from earlier releases,
+or from programs that do not set it, `{{` is ordinary text.
 """
 
 from __future__ import annotations
@@ -52,25 +52,25 @@ __all__ = [
 ]
 
 NO_STACK: Final = "no-stack"
-"""The project of what `docker service create` and the like make, which belongs to no stack."""
+"""The project of services from `docker service create` and the like, which have no stack."""
 
 OF_OTHER_SLOTS: Final = '{{if ne .Task.Slot "1"}}-{{.Task.Slot}}{{end}}'
-"""Ends the name of a volume that each replica has for itself; the first one's is the plain name."""
+"""Suffix of a per-replica volume's name; empty for the first replica."""
 
 HOSTNAME_BYTES_MAX: Final = 64  # Linux' HOST_NAME_MAX
-VOLUME_NAME_BYTES_MAX: Final = 255  # Docker makes a folder of that name
+VOLUME_NAME_BYTES_MAX: Final = 255  # Docker makes a directory of that name
 CONTENT_FUNCTIONS: Final = ("env", "secret", "config")
 
 _VOLUME_NAME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
-_SWARMS: Final = re.compile(r"\.(Node|Service|Task)\b")
-_CACHED_MAX: Final = 1_024  # characters
-_SHOWN_MAX: Final = 60  # characters of an action in a message
+_SWARM_FIELD: Final = re.compile(r"\.(Node|Service|Task)\b")
+_CACHEABLE_LENGTH_MAX: Final = 1_024  # characters
+_EXCERPT_LENGTH_MAX: Final = 60  # characters of an action in a message
 
 Path: TypeAlias = "tuple[str | int, ...]"
 
 
 class Mistake(NamedTuple):
-    """What is wrong with a template, and what to do."""
+    """A template error and a hint."""
 
     message: str
     hint: str = ""
@@ -81,12 +81,12 @@ class Mistake(NamedTuple):
 
 
 Mistakes: TypeAlias = dict[Path, Mistake]
-"""By place, in Compose's words."""
+"""Errors by Compose key path."""
 
 
 @dataclass(frozen=True, slots=True)
 class Placeholders:
-    """What the placeholders stand for in one task.
+    """The values of the placeholders for one task.
 
     Attributes:
         project: The project.
@@ -112,7 +112,7 @@ class Placeholders:
 
     @property
     def given(self) -> Group:
-        """What `.` is.
+        """The template's root value, `.`.
 
         A service is called `shop_web`, as Swarm calls it: that name is unique in the cluster, and
         dashboards and scripts that came from Swarm look for it.
@@ -129,7 +129,7 @@ class Placeholders:
         )
 
 
-_ANY: Final = Placeholders("project", "service", slot=1)
+_DUMMY_VALUES: Final = Placeholders("project", "service", slot=1)
 
 
 def service_name(project: str, service: str) -> str:
@@ -143,14 +143,14 @@ def service_id(project: str, service: str) -> str:
 
 
 def has_placeholders(text: str | None) -> bool:
-    """Return whether a text may be a template."""
+    """Return whether a string may be a template."""
     return text is not None and "{{" in text
 
 
 def fill(
     text: str, given: Group, functions: Mapping[str, Callable[..., Value]] | None = None
 ) -> str | Mistake:
-    """Return a text with its placeholders filled in.
+    """Return a string with its placeholders filled in.
 
     Args:
         text: The text.
@@ -160,21 +160,23 @@ def fill(
     if not has_placeholders(text):
         return text
     try:
-        template = _parsed(text, tuple(functions or ()))
+        template = _parse_template(text, tuple(functions or ()))
         _check_fields(template, given)
         return run(template, given, functions)
     except Fault as fault:
-        return Mistake(f"{_place(text, fault.at)}{fault.message}", fault.hint)
+        return Mistake(f"{_error_prefix(text, fault.at)}{fault.message}", fault.hint)
 
 
-def _parsed(text: str, functions: tuple[str, ...] = ()) -> Template:
-    if functions or len(text) > _CACHED_MAX:  # a content, which may be secret, or a rare one
+def _parse_template(text: str, functions: tuple[str, ...] = ()) -> Template:
+    if (
+        functions or len(text) > _CACHEABLE_LENGTH_MAX
+    ):  # file content, possibly secret, or a rare long one
         return parse(text, (*FUNCTIONS, *functions))
-    return _cached(text)
+    return _parse_cached(text)
 
 
 @lru_cache(maxsize=256)
-def _cached(text: str) -> Template:
+def _parse_cached(text: str) -> Template:
     return parse(text, FUNCTIONS)
 
 
@@ -193,35 +195,35 @@ def _check_fields(template: Template, given: Group) -> None:
             shown = f"{shown}.{name}"
 
 
-def _place(text: str, at: int) -> str:
-    """Return the beginning of a message: the action, and its line if there are several."""
+def _error_prefix(text: str, at: int) -> str:
+    """Return an error prefix: the action, and its line in a multi-line template."""
     if at < 0:
         return ""
     end = text.find("}}", at)
     action = text[at:] if end < 0 else text[at : end + 2]
     action = " ".join(action.split())
-    action = action if len(action) <= _SHOWN_MAX else f"{action[:_SHOWN_MAX]}…"
+    action = action if len(action) <= _EXCERPT_LENGTH_MAX else f"{action[:_EXCERPT_LENGTH_MAX]}…"
     line = f"its line {text.count(chr(10), 0, at) + 1}, " if "\n" in text.rstrip("\n") else ""
     return f"{line}{action}: "
 
 
 class Reach(enum.Enum):
-    """Which tasks have the same text once its placeholders are filled in."""
+    """Which tasks share the same expanded value of a template."""
 
     SERVICE = 1
-    """All of a service."""
+    """All tasks of a service."""
     SLOT = 2
-    """Those that follow one another in a slot."""
+    """Successive tasks of one slot."""
     TASK = 3
-    """Those of one node, or none."""
+    """The tasks of one node, or no two tasks."""
 
 
 def reach(text: str) -> Reach:
-    """Return which tasks have the same text."""
+    """Return which tasks share the same expanded value of a template."""
     if not has_placeholders(text):
         return Reach.SERVICE
     try:
-        fields = _parsed(text).fields
+        fields = _parse_template(text).fields
     except Fault:
         return Reach.TASK
     varying = {path for path in fields if path[:1] != ("Service",)}
@@ -231,12 +233,12 @@ def reach(text: str) -> Reach:
 
 
 def could_be(template: str, text: str) -> bool:
-    """Return whether a text may be what some task gets for a template.
+    """Return whether a string could be an expansion of a template.
 
-    Whatever stands in `{{…}}` may become anything.
+    Each `{{…}}` matches anything.
     """
     try:
-        nodes = _parsed(template).nodes
+        nodes = _parse_template(template).nodes
     except Fault:
         return template == text
     fixed = [""]
@@ -270,7 +272,7 @@ def is_template(container: ContainerSpec, volumes: Iterable[VolumeSpec]) -> bool
     """
     return (
         has_placeholders(container.hostname)
-        or any(_is_variable_template(each.value) for each in container.environment)
+        or any(_is_variable_template(variable.value) for variable in container.environment)
         or any(map(_is_mount_template, container.mounts))
         or any(map(_is_volume_template, volumes))
     )
@@ -279,25 +281,25 @@ def is_template(container: ContainerSpec, volumes: Iterable[VolumeSpec]) -> bool
 def _is_variable_template(text: str | None) -> bool:
     if text is None or not has_placeholders(text):
         return False
-    return _is_swarms(text) or isinstance(fill(text, _ANY.given), str)
+    return _uses_swarm_fields(text) or isinstance(fill(text, _DUMMY_VALUES.given), str)
 
 
 def fill_container(
     container: ContainerSpec, values: Placeholders, mistakes: Mistakes
 ) -> ContainerSpec:
-    """Return a container with its placeholders filled in; those with a mistake are left.
+    """Return a container with its placeholders expanded; invalid ones are left unchanged.
 
     Args:
         container: The container of a service.
         values: Those of one task.
-        mistakes: Gets every mistake, by its path below the service.
+        mistakes: Receives every error, by its path below the service.
     """
     if not container.placeholders:
         return container
     given = values.given
     hostname = container.hostname
     if hostname is not None and has_placeholders(hostname):
-        hostname = _filled(hostname, given, ("hostname",), mistakes)
+        hostname = _fill_or_record(hostname, given, ("hostname",), mistakes)
         size_bytes = len(hostname.encode())
         if size_bytes > HOSTNAME_BYTES_MAX and hostname != container.hostname:
             message = f"{hostname!r} has {size_bytes} bytes; the limit is {HOSTNAME_BYTES_MAX}"
@@ -305,9 +307,11 @@ def fill_container(
     return replace(
         container,
         hostname=hostname,
-        environment=tuple(_variable(each, given, mistakes) for each in container.environment),
+        environment=tuple(
+            _fill_variable(variable, given, mistakes) for variable in container.environment
+        ),
         mounts=tuple(
-            _mount(mount, given, ("volumes", index), mistakes)
+            _fill_mount(mount, given, ("volumes", index), mistakes)
             for index, mount in enumerate(container.mounts)
         ),
     )
@@ -319,48 +323,51 @@ def _is_mount_template(mount: Mount) -> bool:
     return any(map(has_placeholders, texts))
 
 
-def _filled(text: str, given: Group, path: Path, mistakes: Mistakes) -> str:
-    found = fill(text, given)
-    if isinstance(found, Mistake):
-        mistakes[path] = found
+def _fill_or_record(text: str, given: Group, path: Path, mistakes: Mistakes) -> str:
+    result = fill(text, given)
+    if isinstance(result, Mistake):
+        mistakes[path] = result
         return text
-    return found
+    return result
 
 
-def _variable(variable: EnvVar, given: Group, mistakes: Mistakes) -> EnvVar:
+def _fill_variable(variable: EnvVar, given: Group, mistakes: Mistakes) -> EnvVar:
     text = variable.value
     if text is None or not has_placeholders(text):
         return variable
-    found = fill(text, given)
-    if isinstance(found, Mistake):
-        if _is_swarms(text):  # else it is meant for the program
-            mistakes["environment", variable.name] = found
+    result = fill(text, given)
+    if isinstance(result, Mistake):
+        if _uses_swarm_fields(text):  # else it is meant for the program
+            mistakes["environment", variable.name] = result
         return variable
-    return EnvVar(variable.name, found)
+    return EnvVar(variable.name, result)
 
 
-def _is_swarms(text: str) -> bool:
-    """Return whether a template names a placeholder of Swarm's, right or wrong."""
+def _uses_swarm_fields(text: str) -> bool:
+    """Return whether a template refers to `.Node`, `.Service` or `.Task`, validly or not."""
     actions = (each.partition("}}")[0] for each in text.split("{{")[1:])
-    return any(_SWARMS.search(action) for action in actions)
+    return any(_SWARM_FIELD.search(action) for action in actions)
 
 
-def _mount(mount: Mount, given: Group, path: Path, mistakes: Mistakes) -> Mount:
+def _fill_mount(mount: Mount, given: Group, path: Path, mistakes: Mistakes) -> Mount:
     if not _is_mount_template(mount):
         return mount
     options = mount.volume and replace(
-        mount.volume, labels=_map(mount.volume.labels, given, (*path, "volume", "labels"), mistakes)
+        mount.volume,
+        labels=_fill_map(mount.volume.labels, given, (*path, "volume", "labels"), mistakes),
     )
     return replace(
         mount,
-        source=_filled(mount.source, given, (*path, "source"), mistakes),
-        target=_filled(mount.target, given, (*path, "target"), mistakes),
+        source=_fill_or_record(mount.source, given, (*path, "source"), mistakes),
+        target=_fill_or_record(mount.target, given, (*path, "target"), mistakes),
         volume=options,
     )
 
 
-def _map(values: StringMap, given: Group, path: Path, mistakes: Mistakes) -> StringMap:
-    return string_map({key: _filled(text, given, (*path, key), mistakes) for key, text in values})
+def _fill_map(values: StringMap, given: Group, path: Path, mistakes: Mistakes) -> StringMap:
+    return string_map(
+        {key: _fill_or_record(text, given, (*path, key), mistakes) for key, text in values}
+    )
 
 
 def _is_volume_template(volume: VolumeSpec) -> bool:
@@ -369,17 +376,17 @@ def _is_volume_template(volume: VolumeSpec) -> bool:
 
 
 def fill_volume(volume: VolumeSpec, values: Placeholders, mistakes: Mistakes) -> VolumeSpec:
-    """Return a volume with its placeholders filled in; those with a mistake are left.
+    """Return a volume with its placeholders expanded; invalid ones are left unchanged.
 
     Args:
         volume: A volume that a task mounts.
         values: Those of the task.
-        mistakes: Gets every mistake, by its path below the volume.
+        mistakes: Receives every error, by its path below the volume.
     """
     if not _is_volume_template(volume):
         return volume
     given = values.given
-    name = _filled(volume.name, given, ("name",), mistakes)
+    name = _fill_or_record(volume.name, given, ("name",), mistakes)
     if name != volume.name:
         is_name = _VOLUME_NAME.fullmatch(name) or volume.driver not in ("", "local")
         if not is_name or len(name.encode()) > VOLUME_NAME_BYTES_MAX:
@@ -389,8 +396,8 @@ def fill_volume(volume: VolumeSpec, values: Placeholders, mistakes: Mistakes) ->
     return replace(
         volume,
         name=name,
-        driver_opts=_map(volume.driver_opts, given, ("driver_opts",), mistakes),
-        labels=_map(volume.labels, given, ("labels",), mistakes),
+        driver_opts=_fill_map(volume.driver_opts, given, ("driver_opts",), mistakes),
+        labels=_fill_map(volume.labels, given, ("labels",), mistakes),
     )
 
 
@@ -400,7 +407,7 @@ def fill_volume(volume: VolumeSpec, values: Placeholders, mistakes: Mistakes) ->
 def functions_of(content: bytes) -> frozenset[str]:
     """Return which of `CONTENT_FUNCTIONS` a template of a config or secret calls."""
     try:
-        found = _parsed(_text(content), CONTENT_FUNCTIONS).functions
+        found = _parse_template(_decode(content), CONTENT_FUNCTIONS).functions
     except Fault:
         return frozenset()
     return found & frozenset(CONTENT_FUNCTIONS)
@@ -422,25 +429,29 @@ def fill_content(
         secrets: Contents that `secret` gives, by their key in the project; as stored.
         configs: The same for `config`.
     """
-    variables = {each.name: each.value or "" for each in container.environment}
+    variables = {variable.name: variable.value or "" for variable in container.environment}
 
     def env(*names: Value) -> str:
         return variables.get(_name(names), "")
 
     def secret(*names: Value) -> str:
-        found = {name: each.source for each in container.secrets for name in _names(each.target)}
-        return _text(_mounted(_name(names), "secret", found, secrets))
+        sources = {
+            name: secret.source for secret in container.secrets for name in _names(secret.target)
+        }
+        return _decode(_mounted_content(_name(names), "secret", sources, secrets))
 
     def config(*names: Value) -> str:
-        found = {name: each.source for each in container.configs for name in _names(each.target)}
-        return _text(_mounted(_name(names), "config", found, configs))
+        sources = {
+            name: config.source for config in container.configs for name in _names(config.target)
+        }
+        return _decode(_mounted_content(_name(names), "config", sources, configs))
 
     functions = dict(zip(CONTENT_FUNCTIONS, (env, secret, config), strict=True))
-    filled = fill(_text(content), values.given, functions)
+    filled = fill(_decode(content), values.given, functions)
     return filled if isinstance(filled, Mistake) else filled.encode(errors="surrogateescape")
 
 
-def _text(content: bytes) -> str:
+def _decode(content: bytes) -> str:
     return content.decode(errors="surrogateescape")
 
 
@@ -451,13 +462,13 @@ def _name(values: tuple[Value, ...]) -> str:
 
 
 def _names(target: str) -> tuple[str, ...]:
-    """Return what a file is called in a template: its path, or the name that it is mounted by."""
+    """Return the names of a mounted file in a template: its path and its short name."""
     return (target, target.removeprefix("/run/secrets/").removeprefix("/"))
 
 
-def _mounted(
-    name: str, what: str, found: Mapping[str, str], contents: Mapping[str, bytes]
+def _mounted_content(
+    name: str, what: str, sources: Mapping[str, str], contents: Mapping[str, bytes]
 ) -> bytes:
-    if name not in found:
+    if name not in sources:
         raise Fault(f"the service mounts no {what} as {name!r}", f"add it under {what}s:")
-    return contents.get(found[name], b"")  # one that is missing is told elsewhere
+    return contents.get(sources[name], b"")  # a missing one is reported elsewhere

@@ -1,7 +1,7 @@
-"""Reads the text of a template in Go's language (`text/template`) into a tree.
+"""Parses a Go template (`text/template`) into a syntax tree.
 
-The part of the language that Swarm's users write: values, functions, pipelines, variables,
-comments, trim markers, `if`, `with` and `range`. Templates that define others are refused.
+Supports the subset that Swarm users write: values, functions, pipelines, variables, comments, trim
+markers, `if`, `with` and `range`. Nested template definitions are rejected.
 """
 
 from __future__ import annotations
@@ -51,18 +51,18 @@ _ESCAPE: Final = re.compile(
     r"\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|([0-7]{3})|(.))"
 )
 _ESCAPED: Final = dict(zip("abfnrtv\\'\"", "\a\b\f\n\r\t\v\\'\"", strict=True))
-_WORDS: Final[dict[str, object]] = {"true": True, "false": False, "nil": None}
+_CONSTANTS: Final[dict[str, object]] = {"true": True, "false": False, "nil": None}
 _KEYWORDS: Final = frozenset(("if", "with", "range", "else", "end", "break", "continue"))
-_DEFINING: Final = frozenset(("define", "template", "block"))
+_DEFINITION_KEYWORDS: Final = frozenset(("define", "template", "block"))
 
 
 class Fault(Exception):
-    """What is wrong with a template; `parse` and `run` let it out.
+    """A template error, raised by `parse` and `run`.
 
     Attributes:
         message: What is wrong.
         hint: What to do, or nothing.
-        at: Where in the text, in characters; -1: the caller knows.
+        at: Character offset in the text; -1: the caller fills it in.
     """
 
     def __init__(self, message: str, hint: str = "", at: int = -1) -> None:
@@ -75,14 +75,14 @@ class Fault(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Literal:
-    """A text, a whole number, a truth value or nil."""
+    """A string, an integer, a boolean or nil."""
 
     value: str | int | None
 
 
 @dataclass(frozen=True, slots=True)
 class Dot:
-    """A field of what `.` is at the moment; without a path `.` itself."""
+    """A field of `.`, or `.` itself if the path is empty."""
 
     path: tuple[str, ...]
 
@@ -105,7 +105,7 @@ class Nested:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A function with its values."""
+    """A function call with its arguments."""
 
     name: str
     values: tuple[Operand, ...] = ()
@@ -116,12 +116,12 @@ Operand: TypeAlias = Literal | Dot | Variable | Nested | Call
 
 @dataclass(frozen=True, slots=True)
 class Pipeline:
-    """Operands of which each gets the result of the one before as its last value.
+    """A chain of operands; each receives the previous result as its last argument.
 
     Attributes:
         stages: The first may be anything, the others are calls.
         variables: Names that the result is given to.
-        is_new: They begin here (`:=`); else they were there before.
+        is_new: They are declared here (`:=`), not assigned (`=`).
         at: Where its action begins in the text.
     """
 
@@ -140,7 +140,7 @@ class Jump:
 
 @dataclass(slots=True)
 class Block:
-    """`if`, `with` or `range`, and what is written when it does not apply."""
+    """An `if`, `with` or `range` block, with its `else` branch."""
 
     word: str
     pipeline: Pipeline
@@ -153,12 +153,12 @@ Node: TypeAlias = "str | Pipeline | Block | Jump"
 
 @dataclass(frozen=True, slots=True)
 class Template:
-    """A template that was read.
+    """A parsed template.
 
     Attributes:
         nodes: What it writes, in order.
-        fields: Paths of what it was given that it reads, `("Task", "Slot")`, an empty one: all; and
-            where the first action begins that reads each.
+        fields: The root paths that it reads, such as `("Task", "Slot")` or `()` for the root
+            itself, each with the offset of the first action that reads it.
         functions: Names of the functions that it calls.
         length: Characters of its text.
     """
@@ -170,7 +170,7 @@ class Template:
 
 
 def parse(text: str, functions: Collection[str]) -> Template:
-    """Return a template.
+    """Parse a template.
 
     Args:
         text: Its text.
@@ -193,7 +193,7 @@ _PIPE: Final = _Token("mark", "|")
 
 
 @dataclass(slots=True)
-class _Open:
+class _OpenBlock:
     """A block that has not ended: where its content goes, and how many variables were there."""
 
     block: Block
@@ -210,7 +210,7 @@ class _Parser:
     def __init__(self, functions: Collection[str]) -> None:
         self._functions = functions
         self._nodes: list[Node] = []
-        self._open: list[_Open] = []
+        self._open: list[_OpenBlock] = []
         self._variables = ["$"]
         self._is_root = True  # whether `.` is what the template was given
         self._fields: dict[tuple[str, ...], int] = {}
@@ -219,7 +219,7 @@ class _Parser:
         self._at = 0
 
     def template(self, text: str) -> Template:
-        for at, piece in _pieces(text):
+        for at, piece in _split_actions(text):
             self._at = at
             if isinstance(piece, str):
                 if piece:
@@ -248,15 +248,15 @@ class _Parser:
 
     def _action(self) -> None:
         word = self._next.text if self._next.kind == "word" else ""
-        if word not in _KEYWORDS | _DEFINING:
+        if word not in _KEYWORDS | _DEFINITION_KEYWORDS:
             self._content.append(self._pipeline())
-        elif word in _DEFINING:
+        elif word in _DEFINITION_KEYWORDS:
             raise Fault(f"{word} is not supported", "write the text in its place")
         else:
             self._tokens.pop()
             self._keyword(word)
         if self._tokens:
-            self._unexpected()
+            self._raise_unexpected()
 
     def _keyword(self, word: str) -> None:
         match word:
@@ -265,7 +265,7 @@ class _Parser:
             case "else":
                 self._else()
             case "break" | "continue":
-                if not any(each.block.word == "range" for each in self._open):
+                if not any(opened.block.word == "range" for opened in self._open):
                     raise Fault(f"{word} is outside of a range")
                 self._content.append(Jump(word))
             case _:
@@ -277,7 +277,7 @@ class _Parser:
         variables = len(self._variables)
         block = Block(word, self._pipeline(variables_max=2 if word == "range" else 1))
         self._content.append(block)
-        self._open.append(_Open(block, block.then, variables, self._is_root, is_chained))
+        self._open.append(_OpenBlock(block, block.then, variables, self._is_root, is_chained))
         self._is_root = self._is_root and word == "if"
 
     def _else(self) -> None:
@@ -305,7 +305,7 @@ class _Parser:
         """Read up to the end of the action, or up to a closing parenthesis, which stays."""
         if depth > DEPTH_MAX:
             raise Fault(f"parentheses are nested more than {DEPTH_MAX} deep")
-        names, is_new = self._declared(variables_max)
+        names, is_new = self._parse_declaration(variables_max)
         stages: list[Operand] = []
         while not stages or self._next == _PIPE:
             if stages:
@@ -317,7 +317,7 @@ class _Parser:
                 raise Fault(f"there are more than {VARIABLES_MAX} variables")
         return Pipeline(tuple(stages), names, is_new, self._at)
 
-    def _declared(self, variables_max: int) -> tuple[tuple[str, ...], bool]:
+    def _parse_declaration(self, variables_max: int) -> tuple[tuple[str, ...], bool]:
         """Read `$x :=`, `$x =` or `$k, $v :=`."""
         names: list[str] = []
         ahead = len(self._tokens) - 1
@@ -343,7 +343,7 @@ class _Parser:
         while self._tokens and self._next != _PIPE and self._next.kind != "close":
             operands.append(self._operand(depth))
         if not operands:
-            self._unexpected()
+            self._raise_unexpected()
         first, *values = operands
         if isinstance(first, Call):
             return Call(first.name, tuple(values))
@@ -351,21 +351,21 @@ class _Parser:
             raise Fault("nil alone is not a value", "compare something with it")
         if values or not is_first:
             hint = "functions come first, as in `eq A B`"
-            raise Fault(f"{_shown(first)} is not a function", hint)
+            raise Fault(f"{_describe(first)} is not a function", hint)
         return first
 
     def _operand(self, depth: int) -> Operand:
         kind, text = token = self._tokens.pop()
         match kind:
             case "text":
-                return Literal(text[1:-1] if text[0] == "`" else _unquoted(text))
+                return Literal(text[1:-1] if text[0] == "`" else _unquote(text))
             case "character":
-                character = _unquoted(text)
+                character = _unquote(text)
                 if len(character) != 1:
                     raise Fault(f"{text} is not a character", f'text is written as "{text[1:-1]}"')
                 return Literal(ord(character))
             case "number":
-                return Literal(_number(text))
+                return Literal(_parse_number(text))
             case "fields":
                 return self._dot(tuple(text[1:].split(".")))
             case "variable":
@@ -380,7 +380,7 @@ class _Parser:
             return self._dot(())
         if text != "(":
             self._tokens.append(token)
-            self._unexpected()
+            self._raise_unexpected()
         pipeline = self._pipeline(depth=depth + 1)
         if not self._tokens:
             raise Fault("a parenthesis is not closed")
@@ -392,8 +392,8 @@ class _Parser:
         return Dot(path)
 
     def _word(self, word: str) -> Operand:
-        if word in _WORDS:
-            value = _WORDS[word]
+        if word in _CONSTANTS:
+            value = _CONSTANTS[word]
             assert value is None or isinstance(value, bool), word
             return Literal(value)
         if word not in self._functions:
@@ -405,13 +405,13 @@ class _Parser:
         if name not in self._variables:
             raise Fault(f"there is no variable {name}")
 
-    def _unexpected(self) -> NoReturn:
+    def _raise_unexpected(self) -> NoReturn:
         if not self._tokens:
             raise Fault("a value is missing")
         raise Fault(f"{self._next.text} is not expected here")
 
 
-def _shown(operand: Operand) -> str:
+def _describe(operand: Operand) -> str:
     match operand:
         case Literal(value=value):
             return f'"{value}"' if isinstance(value, str) else str(value)
@@ -426,8 +426,8 @@ def _shown(operand: Operand) -> str:
 # ---- from characters to pieces -------------------------------------------------------------------
 
 
-def _pieces(text: str) -> Iterator[tuple[int, str | list[_Token]]]:
-    """Yield texts and actions in turn, with their place; markers have trimmed the spaces."""
+def _split_actions(text: str) -> Iterator[tuple[int, str | list[_Token]]]:
+    """Yield strings and actions in turn, with their place; markers have trimmed the spaces."""
     at, is_trimmed = 0, False
     while True:
         begin = text.find("{{", at)
@@ -455,19 +455,19 @@ def _action_tokens(text: str, begin: int, at: int) -> tuple[list[_Token], re.Mat
         end = _END.match(text, at)
         if end is not None:
             return tokens, end
-        found = _TOKEN.match(text, at)
-        if found is None:
+        match = _TOKEN.match(text, at)
+        if match is None:
             if at >= len(text) or text.find("}}", at) < 0:
                 raise Fault("{{ is not closed", "add }}", begin)
             piece = text[at : at + 20].partition("}}")[0].split()[0]
             raise Fault(f"{piece!r} is not valid here", "", begin)
-        kind = found.lastgroup or ""
+        kind = match.lastgroup or ""
         if kind != "space":
-            tokens.append(_Token(kind, found[0]))
-        at = found.end()
+            tokens.append(_Token(kind, match[0]))
+        at = match.end()
 
 
-def _number(text: str) -> int:
+def _parse_number(text: str) -> int:
     digits = text.replace("_", "").lower()
     is_octal = len(digits.lstrip("+-")) > 1 and digits.lstrip("+-").isdecimal()
     try:
@@ -479,7 +479,7 @@ def _number(text: str) -> int:
     return number
 
 
-def _unquoted(text: str) -> str:
+def _unquote(text: str) -> str:
     def escaped(found: re.Match[str]) -> str:
         small, middle, large, octal, one = found.groups()
         if one is not None:

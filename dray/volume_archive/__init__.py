@@ -1,3 +1,3 @@
-"""The archive and the manifest of a volume, which nodes write and the command verifies."""
+"""The tar archive and manifest formats of a volume, written by nodes and verified by the CLI."""
 
 __all__: list[str] = []

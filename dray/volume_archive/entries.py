@@ -1,4 +1,4 @@
-"""Describes the files of a volume, and compares two such descriptions.
+"""Defines a volume's file manifest (metadata and content digests) and compares manifests.
 
 A manifest is `MANIFEST_HEADER` and one line for each file: parents first, siblings sorted by name.
 """

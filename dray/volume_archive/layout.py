@@ -1,4 +1,4 @@
-"""The constants of a volume's archive, which its writer and its reader share.
+"""Defines the volume archive format: constants shared by its writer and reader.
 
 The archive is a POSIX (PAX) tar file with GNU tar's records for extended attributes and sparse
 files. Its first entry carries `EXACT_COMMENT`. Behind tar's end, where other programs do not look,

@@ -1,6 +1,6 @@
-"""Reads the archive of a volume strictly: dray's own, the engine's, and those that tar makes.
+"""Reads and strictly validates volume tar archives from dray, Docker or tar.
 
-Not with `tarfile`, which takes a damaged or missing header for the end of the archive.
+`tarfile` is not used, because it treats a damaged or missing header as the end of the archive.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class ArchiveReader:
                 header, records = headers
                 self.is_exact |= records.get("comment") == EXACT_COMMENT.encode()
                 stored_bytes = _integer(records, "size", header[124:136])
-                entry = _entry(header, records, stored_bytes)
+                entry = _parse_entry(header, records, stored_bytes)
                 chunks = self._read_content(self._read_extents(entry, records, stored_bytes))
                 yield entry, chunks
                 for _ in chunks:
@@ -74,7 +74,7 @@ class ArchiveReader:
                 self._read(-self._offset % BLOCK_BYTES)
                 count += 1
         except ValueError as error:
-            raise self._damaged() from error
+            raise self._damaged_error() from error
         self._read_end()
         if not count:
             raise InvalidRequest("the archive has no entries")
@@ -87,7 +87,7 @@ class ArchiveReader:
         self._sha256.update(data)
         return data
 
-    def _damaged(self) -> InvalidRequest:
+    def _damaged_error(self) -> InvalidRequest:
         if self._offset <= BLOCK_BYTES:
             return InvalidRequest("the file is damaged, compressed or not a tar archive")
         return InvalidRequest(f"the archive is damaged before byte {self._offset}")
@@ -97,22 +97,22 @@ class ArchiveReader:
         records: _Records = {}
         extension_bytes = 0
         while (header := self._read(BLOCK_BYTES)) != _END:
-            if _number(header[148:156]) != sum(header[:148] + b" " * 8 + header[156:]):
-                raise self._damaged()
+            if _parse_number(header[148:156]) != sum(header[:148] + b" " * 8 + header[156:]):
+                raise self._damaged_error()
             flag = header[156:157]
             if flag not in (b"x", b"g", *_LONG_NAMES):
                 return header, records
             size_bytes = _integer({}, "size", header[124:136])
             extension_bytes += size_bytes
             if extension_bytes > EXTENSION_BYTES_MAX:
-                raise self._damaged()
+                raise self._damaged_error()
             data = self._read(size_bytes + -size_bytes % BLOCK_BYTES)[:size_bytes]
             if flag == b"x":
                 records |= _parse_records(data)
             elif flag in _LONG_NAMES:
                 records[_LONG_NAMES[flag]] = _string(data)
         if records:
-            raise self._damaged()
+            raise self._damaged_error()
         return None
 
     def _read_extents(
@@ -121,7 +121,7 @@ class ArchiveReader:
         """Return offset and length of the stored parts of a file; a sparse one lists them first."""
         if entry.kind is not Kind.FILE:
             if stored_bytes:
-                raise self._damaged()
+                raise self._damaged_error()
             return []
         if "GNU.sparse.realsize" not in records:
             return [(0, stored_bytes)]
@@ -132,15 +132,15 @@ class ArchiveReader:
             numbers += map(int, lines)
             stored_bytes -= BLOCK_BYTES
             if not numbers or numbers[0] > EXTENTS_MAX + 1 or len(rest) > BLOCK_BYTES:
-                raise self._damaged()
+                raise self._damaged_error()
         extents = list(zip(numbers[1::2], numbers[2::2], strict=True))
         end = 0
         for offset, length in extents:
             if not end <= offset <= offset + length <= entry.size_bytes:
-                raise self._damaged()
+                raise self._damaged_error()
             end = offset + length
         if sum(length for _, length in extents) != stored_bytes:
-            raise self._damaged()
+            raise self._damaged_error()
         return extents
 
     def _read_content(self, extents: list[tuple[int, int]]) -> Iterator[Chunk]:
@@ -151,7 +151,7 @@ class ArchiveReader:
     def _read_end(self) -> None:
         """Read what follows the first empty block: more of them, and perhaps the checksum."""
         if self._read(BLOCK_BYTES) != _END:
-            raise self._damaged()
+            raise self._damaged_error()
         while (block := self._file.read(BLOCK_BYTES)) == _END:
             self._sha256.update(block)
         if not block and self.is_exact:
@@ -161,7 +161,7 @@ class ArchiveReader:
         self.has_checksum = bool(block)
 
 
-def _entry(header: bytes, records: _Records, stored_bytes: int) -> Entry:
+def _parse_entry(header: bytes, records: _Records, stored_bytes: int) -> Entry:
     """Return the entry of a header.
 
     Raises:
@@ -171,27 +171,33 @@ def _entry(header: bytes, records: _Records, stored_bytes: int) -> Entry:
     name = _string(header[:100])
     if header[257:263] == b"ustar\0" and (prefix := _string(header[345:500])):
         name = prefix + b"/" + name
-    path = _relative(records.get("GNU.sparse.name") or records.get("path") or name)
+    path = _safe_relative_path(records.get("GNU.sparse.name") or records.get("path") or name)
     kind = _KINDS.get(header[156:157])
     if kind is None or "GNU.sparse.size" in records or not (path or kind is Kind.DIRECTORY):
         raise InvalidRequest(f"the tar entry of {display_path(path)} has an unsupported type")
     link = records.get("linkpath") or _string(header[157:257])
     if kind is Kind.HARD_LINK:
-        return Entry(path, kind, _relative(link))
+        return Entry(path, kind, _safe_relative_path(link))
     if records.get("SCHILY.filetype") == b"socket":
         kind = Kind.SOCKET
-    mtime_ns = _time(records["mtime"]) if "mtime" in records else _number(header[136:148]) * 10**9
+    mtime_ns = (
+        _parse_time(records["mtime"])
+        if "mtime" in records
+        else _parse_number(header[136:148]) * 10**9
+    )
     size_bytes = int(records.get("GNU.sparse.realsize", stored_bytes))
     return Entry(
         path,
         kind,
         link=_decode(link) if kind is Kind.SYMLINK else "",
-        mode=0 if kind is Kind.SYMLINK else _number(header[100:108]) & 0o7777,
+        mode=0 if kind is Kind.SYMLINK else _parse_number(header[100:108]) & 0o7777,
         uid=_integer(records, "uid", header[108:116]),
         gid=_integer(records, "gid", header[116:124]),
         mtime_ns=mtime_ns,
         size_bytes=size_bytes if kind is Kind.FILE else 0,
-        device=(_number(header[329:337]), _number(header[337:345])) if kind in _DEVICES else (0, 0),
+        device=(_parse_number(header[329:337]), _parse_number(header[337:345]))
+        if kind in _DEVICES
+        else (0, 0),
         xattrs=tuple(
             sorted(
                 (key.removeprefix(XATTR_PREFIX).replace("%3D", "=").replace("%25", "%"), data.hex())
@@ -200,11 +206,11 @@ def _entry(header: bytes, records: _Records, stored_bytes: int) -> Entry:
             )
         ),
         flags=tuple(filter(None, _decode(records.get("SCHILY.fflags", b"")).split(","))),
-        atime_ns=_time(records["atime"]) if "atime" in records else mtime_ns,
+        atime_ns=_parse_time(records["atime"]) if "atime" in records else mtime_ns,
     )
 
 
-def _relative(name: bytes) -> str:
+def _safe_relative_path(name: bytes) -> str:
     path = "/".join(part for part in _decode(name).split("/") if part not in ("", "."))
     if ".." in path.split("/") or "\0" in path:
         raise InvalidRequest(f"the archive names {display_path(path)}, outside of the volume")
@@ -225,7 +231,7 @@ def _parse_records(data: bytes) -> _Records:
     return records
 
 
-def _time(text: bytes) -> int:
+def _parse_time(text: bytes) -> int:
     """Return a PAX time in nanoseconds, without the rounding of a float."""
     match = re.fullmatch(rb"(-?)(\d+)(?:\.(\d*))?", text)
     if match is None:
@@ -234,13 +240,13 @@ def _time(text: bytes) -> int:
 
 
 def _integer(records: _Records, key: str, field: bytes) -> int:
-    value = int(records[key]) if key in records else _number(field)
+    value = int(records[key]) if key in records else _parse_number(field)
     if value < 0:
         raise ValueError(f"negative {key}")
     return value
 
 
-def _number(field: bytes) -> int:
+def _parse_number(field: bytes) -> int:
     """Return a header's number, which is octal or, with the top bit set, binary."""
     if field[0] == 0xFF:
         return int.from_bytes(field, signed=True)

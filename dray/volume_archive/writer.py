@@ -1,6 +1,6 @@
-"""Writes the archive of a volume; `layout` describes it.
+"""Writes a volume's tar archive, in the format that `layout` describes.
 
-Not with `tarfile`, which writes no sparse files and keeps every entry in memory.
+`tarfile` is not used, because it writes no sparse files and keeps every entry in memory.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Decisions about a machine, made from what was read there."""
+"""Pure logic for host inspection: firewall rules, package names and address conflicts."""

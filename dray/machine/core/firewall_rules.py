@@ -1,4 +1,4 @@
-"""Reads what the administrator's firewall lets in, and writes the commands that open ports in it.
+"""Parses ufw, firewalld and nftables rules, and builds the commands that open ports.
 
 Ports are written like "4790/udp".
 """
@@ -22,23 +22,26 @@ _FIREWALLD_PORT: Final = re.compile(r"([\d-]+)/(tcp|udp)")
 
 def open_ports(ports: Iterable[str], tools: tuple[str, ...] = ()) -> str:
     """Return the commands that open ports, for these tools; none: for all."""
-    return "; ".join(_commands(tuple(ports), tools or TOOLS))
+    return "; ".join(_open_commands(tuple(ports), tools or TOOLS))
 
 
-def _commands(ports: tuple[str, ...], tools: tuple[str, ...]) -> Iterator[str]:
+def _open_commands(ports: tuple[str, ...], tools: tuple[str, ...]) -> Iterator[str]:
     if "ufw" in tools:
         numbers: dict[str, list[str]] = {}
         for port in ports:
             number, _, protocol = port.partition("/")
             numbers.setdefault(protocol, []).append(number)
-        yield " && ".join(f"ufw allow {','.join(some)}/{each}" for each, some in numbers.items())
+        yield " && ".join(
+            f"ufw allow {','.join(port_numbers)}/{protocol_name}"
+            for protocol_name, port_numbers in numbers.items()
+        )
     if "firewalld" in tools:
         added = " ".join(f"--add-port={port}" for port in ports)
         yield f"firewall-cmd --permanent {added} && firewall-cmd --reload"
 
 
 def closed_ports(ports: Iterable[str], tool: str, said: str) -> tuple[str, ...]:
-    """Return those of some ports that no rule opens, to whomever.
+    """Return the given ports that no rule allows from any source.
 
     Args:
         ports: The ports.
@@ -49,11 +52,11 @@ def closed_ports(ports: Iterable[str], tool: str, said: str) -> tuple[str, ...]:
     return tuple(
         port
         for port in ports
-        if not any(_opens(numbers, protocol, port) for numbers, protocol in rules)
+        if not any(_rule_allows(numbers, protocol, port) for numbers, protocol in rules)
     )
 
 
-def _opens(numbers: str, protocol: str, port: str) -> bool:
+def _rule_allows(numbers: str, protocol: str, port: str) -> bool:
     number, _, wanted = port.partition("/")
     if protocol not in {"", wanted}:
         return False
@@ -73,7 +76,7 @@ def closing_chains(ruleset: str, hook: str) -> tuple[str, ...]:
         ruleset: What `nft -s -t list ruleset` printed.
         hook: "input" or "forward".
     """
-    found, table, chain = [], "", ""
+    chains, table, chain = [], "", ""
     for line in ruleset.splitlines():
         words = line.split()
         if line.startswith("table "):
@@ -81,5 +84,5 @@ def closing_chains(ruleset: str, hook: str) -> tuple[str, ...]:
         elif words[:1] == ["chain"]:
             chain = words[1]
         elif f" hook {hook} " in line and "policy drop" in line and table != "ip filter":
-            found.append(f"{table} {chain}")
-    return tuple(found)
+            chains.append(f"{table} {chain}")
+    return tuple(chains)

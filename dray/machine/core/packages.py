@@ -1,4 +1,4 @@
-"""Names the packages that bring what dray calls, for each family of distributions."""
+"""Maps the programs that dray runs to package names, per Linux distribution family."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PACKAGES: Final = {  # of Debian, for what the node daemon calls
     "modprobe": "kmod",
     "nft": "nftables",
 }
-_USUAL: Final = {
+_COMMON_PACKAGES: Final = {
     **PACKAGES,
     "chronyd": "chrony",
     "dockerd": "docker",
@@ -41,14 +41,14 @@ class Distribution:
 
 
 _RHEL: Final = {
-    **{program: package for program, package in _USUAL.items() if program != "dockerd"},
+    **{program: package for program, package in _COMMON_PACKAGES.items() if program != "dockerd"},
     "bridge": "iproute",
     "ip": "iproute",
     "iptables": "iptables-nft",
 }
 _BY_ID: Final = {
-    "alpine": Distribution("apk add", _USUAL),
-    "arch": Distribution("pacman -S", _USUAL),
+    "alpine": Distribution("apk add", _COMMON_PACKAGES),
+    "arch": Distribution("pacman -S", _COMMON_PACKAGES),
     "debian": Distribution(
         "apt install",
         {**PACKAGES, "chronyd": "chrony", "dockerd": "docker.io", "etcd": "etcd-server"},
@@ -60,18 +60,18 @@ _BY_ID: Final = {
     "rhel": Distribution(
         "dnf install", {program: name for program, name in _RHEL.items() if program != "etcd"}
     ),
-    "suse": Distribution("zypper install", _USUAL),
+    "suse": Distribution("zypper install", _COMMON_PACKAGES),
 }
-_SAME: Final = {"centos": "rhel", "opensuse": "suse", "ubuntu": "debian"}
+_ID_ALIASES: Final = {"centos": "rhel", "opensuse": "suse", "ubuntu": "debian"}
 
 
 def distribution(ids: Iterable[str]) -> Distribution | None:
-    """Return the family that a machine belongs to; None: an unknown one.
+    """Return the family that a host belongs to; None: an unknown one.
 
     Args:
         ids: `ID` of /etc/os-release, then the words of `ID_LIKE`: the closest one first.
     """
-    for each in ids:
-        if found := _BY_ID.get(_SAME.get(each, each)):
-            return found
+    for os_id in ids:
+        if family := _BY_ID.get(_ID_ALIASES.get(os_id, os_id)):
+            return family
     return None

@@ -1,7 +1,7 @@
-"""Finds networks of the machine that collide with the cluster's address ranges.
+"""Finds host routes that overlap with the cluster's address ranges.
 
-The ranges are the same on all machines, and one of them may use a part already. dray never takes an
-address range over: it reports the collision and changes nothing.
+The ranges are cluster-wide, and a host may already use part of one. dray never takes over such a
+range: it reports the conflict and changes nothing.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ _Network: TypeAlias = "ipaddress.IPv4Network | ipaddress.IPv6Network"
 
 @dataclass(frozen=True, slots=True)
 class MachineRoute:
-    """A route of the machine.
+    """A route of the host.
 
     Attributes:
         destination: CIDR, or one address; "default" for the default route.
         device: Name of the interface; empty for one without, such as "unreachable".
-        is_on_link: Whether it leads to neighbours rather than to a router.
+        is_on_link: Whether the destination is directly connected rather than behind a router.
     """
 
     destination: str
@@ -45,12 +45,12 @@ def range_conflicts(
 
     Args:
         ranges: The cluster's range and that of its services' addresses, CIDR.
-        routes: All routes of the machine's main table.
+        routes: All routes of the host's main table.
         own_devices: dray's interfaces, whose routes do not count.
         peers: Advertised addresses of all nodes.
     """
     wanted = [ipaddress.ip_network(text) for text in ranges]
-    found = [
+    conflicts = [
         f"the cluster's ranges {one} and {other} overlap"
         for at, one in enumerate(wanted)
         for other in wanted[at + 1 :]
@@ -58,26 +58,26 @@ def range_conflicts(
     ]
     for address in peers:
         number = ipaddress.ip_address(address)
-        found += [
+        conflicts += [
             f"node address {address} is within the cluster's range {one}: nodes and "
             "containers need separate ranges; create the cluster with another one (dray "
             "init --range)"
             for one in wanted
             if number in one
         ]
-    found += [
+    conflicts += [
         f"the machine's own route {route.destination} (interface {route.device}) "
         f"overlaps with the cluster's range {one}: remove it, or create the cluster "
         "with another range (dray init --range)"
         for route, one in collisions(ranges, routes, own_devices=own_devices)
     ]
-    return tuple(dict.fromkeys(found))
+    return tuple(dict.fromkeys(conflicts))
 
 
 def collisions(
     ranges: Iterable[str], routes: Iterable[MachineRoute], *, own_devices: frozenset[str]
 ) -> Iterator[tuple[MachineRoute, str]]:
-    """Yield each route that is in the way, with the range; see `range_conflicts`."""
+    """Yield each conflicting route with the range that it overlaps; see `range_conflicts`."""
     wanted = [ipaddress.ip_network(text) for text in ranges]
     for route in routes:
         if route.device in own_devices or not route.device or route.destination == "default":
@@ -89,14 +89,14 @@ def collisions(
 
 
 def static_conflicts(addresses: Iterable[str], routes: Iterable[MachineRoute]) -> tuple[str, ...]:
-    """Return a sentence for every service's address that lies in a network of the machine.
+    """Return a sentence for every service's address that lies in a network of the host.
 
-    This machine's containers would no longer reach the neighbour with that address. Routes to a
-    router do not count: they lose one address, as they lose the cluster's ranges.
+    This host's containers would no longer reach the neighbour with that address. Routes to a router
+    do not count: they lose one address, as they lose the cluster's ranges.
 
     Args:
         addresses: IPv4 addresses from Compose files (`ipv4_address`).
-        routes: All routes of the machine's main table.
+        routes: All routes of the host's main table.
     """
     known = [
         (ipaddress.ip_network(route.destination), route)
