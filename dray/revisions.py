@@ -63,4 +63,4 @@ def revert_target(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
 
 def _is_alternative(record: ServiceRecord, newest: ServiceRecord) -> bool:
     """Return whether a revision has other content, and was not just stopped for a while."""
-    return not record.spec.mode.is_off and restored(record.spec, newest.spec) != newest.spec
+    return not record.spec.is_stopped and restored(record.spec, newest.spec) != newest.spec

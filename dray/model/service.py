@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.model.container import ContainerSpec, ImageOptions, ImagePin, PullPolicy
-from dray.model.extensions import ServiceExtensions
+from dray.model.extensions import ONLY_BY_HAND, ServiceExtensions
 from dray.model.ports import PublishedPort
 from dray.model.resources import ResourceReservations
 from dray.model.values import StringMap
@@ -386,6 +386,20 @@ class ServiceSpec:
         if bounds is None or self.mode.is_off:
             return self.mode.replicas
         return max(self.mode.replicas, bounds.replicas_max)
+
+    @property
+    def is_scalable(self) -> bool:
+        """Whether its replicas can be set by hand: it is replicated, or a job with a schedule."""
+        is_scheduled = self.dray.schedule not in ("", ONLY_BY_HAND)
+        kind = self.mode.kind
+        return kind is ServiceModeKind.REPLICATED or (
+            kind is ServiceModeKind.REPLICATED_JOB and is_scheduled
+        )
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether it is scaled to zero, as after `dray stop`; this suspends a schedule."""
+        return not self.mode.replicas and self.is_scalable
 
     def scaled(self, replicas: int) -> ServiceSpec:
         """Return it with another number of replicas."""

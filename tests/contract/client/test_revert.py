@@ -209,3 +209,26 @@ async def test_an_apply_that_cannot_be_undone_whole_changes_nothing() -> None:
         with pytest.raises(FailedPrecondition, match="can no longer run"):
             await client.revert_project("shop")
         assert images(made) == {"web:2", "api:2"}
+
+
+async def test_an_apply_that_only_starts_stopped_services_is_not_a_release() -> None:
+    """After `stop` and `up`, a revert still undoes the apply before them."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release("1", "api"))
+        await deploy(made, client, release("2", "api"))
+        await client.scale_services("shop", {"web": 0, "api": 0})
+        await deploy(made, client, release("2", "api"))
+        await client.revert_project("shop")
+        assert images(made) == {"web:1", "api:1"}
+        assert made.first.mirror.snapshot.services[a_key("web")].spec.mode.replicas == 1
+
+
+async def test_a_revert_that_would_change_nothing_is_refused() -> None:
+    """The last apply changed only a secret, and secrets are not reverted."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release("1", secret=b"a"))
+        await deploy(made, client, release("1", secret=b"b"))
+        with pytest.raises(FailedPrecondition, match="would change nothing"):
+            await client.revert_project("shop")

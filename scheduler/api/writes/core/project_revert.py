@@ -55,6 +55,12 @@ def revert_project(snapshot: Snapshot, project: str, call: Call) -> Draft:
     )
 
     def reply(revision: int, changes: tuple[ServiceChange, ...]) -> RevertProjectResponse:
+        if all(change.kind in (ChangeKind.UNCHANGED, ChangeKind.KEPT) for change in changes):
+            raise FailedPrecondition(
+                f"undoing the last `dray up` of {project} would change nothing",
+                hint=f"secrets are never reverted; `dray revert {project}/SERVICE` goes back "
+                "further",
+            )
         return RevertProjectResponse(
             revision=revision,
             services=tuple(change for change in changes if change.kind is not ChangeKind.KEPT),
@@ -90,7 +96,7 @@ def _target(snapshot: Snapshot, project: str, entry: ServiceUndo) -> ServiceReco
     if has_served(before, ()):
         return before
     kept = revisions_of(snapshot, before)
-    served = (record for record in kept if has_served(record, kept) and not record.spec.mode.is_off)
+    served = (record for record in kept if has_served(record, kept) and not record.spec.is_stopped)
     target = next(served, before)
     if target.outcome is RevisionOutcome.FAILED:
         raise FailedPrecondition(
@@ -106,5 +112,5 @@ def _spec(snapshot: Snapshot, entry: ServiceUndo, target: ServiceRecord) -> Serv
     if newest is None:
         return replace(target.spec, dray=replace(target.spec.dray, volume_loss=VolumeLoss.WAIT))
     spec, mode = restored(target.spec, newest.spec), newest.spec.mode
-    keeps_replicas = mode.replicas != entry.replicas or spec.mode.is_off
+    keeps_replicas = mode.replicas != entry.replicas or spec.is_stopped
     return spec.scaled(mode.replicas) if keeps_replicas and spec.mode.kind is mode.kind else spec

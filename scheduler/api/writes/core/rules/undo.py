@@ -12,6 +12,7 @@ from dray.model import (
     NetworkSpec,
     ProjectSpec,
     RevisionOutcome,
+    ServiceRecord,
     VolumeSpec,
 )
 from dray.scheduler.api.core.lookup import services_of
@@ -36,8 +37,9 @@ def undo_of(
 ) -> ApplyUndo | None:
     """Return what undoes an apply.
 
-    One that only restarts tasks leaves the last undo in place. One that corrects a failed apply is
-    undone together with it, so that a revert arrives at a release that served.
+    One that only restarts tasks or starts stopped services leaves the last undo in place. One that
+    corrects a failed apply is undone together with it, so that a revert arrives at a release that
+    served.
 
     Args:
         snapshot: The store before the apply.
@@ -54,7 +56,7 @@ def undo_of(
             edit.spec.mode.replicas if edit.spec else 0,
         )
         for name, edit in edits.items()
-        if edit.kind is ChangeKind.REMOVED or (edit.spec is not None and not edit.is_restart)
+        if _is_release(records.get(name), edit)
     }
     if not services:
         return before.undo
@@ -70,6 +72,14 @@ def undo_of(
             services[entry.service] = ServiceUndo(entry.service, entry.service_revision, replicas)
         undo = _merged(undo, last)
     return ApplyUndo(undo.parts, tuple(services[name] for name in sorted(services)), undo.contents)
+
+
+def _is_release(before: ServiceRecord | None, edit: ServiceEdit) -> bool:
+    """Return whether an edit does more than restart a service, or start it after a stop."""
+    if edit.spec is None or edit.is_restart:
+        return edit.kind is ChangeKind.REMOVED
+    is_scaling = {change.path for change in edit.changes} == {"deploy.replicas"}
+    return not (is_scaling and before is not None and before.spec.is_stopped)
 
 
 def _replaced_parts(before: ProjectRecord, after: ProjectRecord) -> ApplyUndo:
