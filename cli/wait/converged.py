@@ -88,6 +88,7 @@ class Standing:
 # What changes while a service stands as before: the port that a connection was tried from, as each
 # try has another one, how much of an image has come, and whether a crashing container runs now.
 _PASSING: Final = re.compile(r":\d+->|: (\d+ of )?\d+ MB$|it keeps crashing: ")
+_AWAITED_JOB: Final = re.compile(r"waits for (\S+) to complete")  # as the planner words it
 _COMPLETED: Final = DependencyCondition.COMPLETED
 _DONE: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
 
@@ -100,7 +101,8 @@ class Progress:
 
         What goes on by hand alone counts as converged, unless that was just done (`is_promotion`).
         """
-        self._wanted = dict(wanted)
+        self._requested = dict(wanted)
+        self._wanted = dict(wanted)  # with the failed jobs that those wait for
         self._is_promotion = is_promotion
         self._services: dict[str, Service] = {}
         self._told: dict[str, str] = {}
@@ -111,17 +113,36 @@ class Progress:
         lines: list[str] = []
         for change in changes:
             service = change.service
-            if service is None or service.record.spec.name not in self._wanted:
+            if service is None:
                 continue
             name = service.record.spec.name
             self._services[name] = service
+            if name not in self._requested:
+                continue
             self._crashes.see(service, now_s)
             line = _line(service)
             alike = _PASSING.sub("", line)
             if self._told.get(name) != alike:
                 self._told[name] = alike
                 lines.append(line)
+        self._wanted = {**self._find_failed_jobs(), **self._requested}
         return lines
+
+    def _find_failed_jobs(self) -> dict[str, int]:
+        """Return the revisions of failed jobs, such as migrations, that hold up the request."""
+        failed = {
+            name: service.record.revision
+            for name, service in self._services.items()
+            if service.failed and name not in self._requested
+            if self._is_job(name) and has_ended(service)
+        }
+        awaited = {
+            job
+            for name, revision in (self._requested.items() if failed else ())
+            if name in self._services
+            for job in _awaited_jobs(self._services[name], revision)
+        }
+        return {name: failed[name] for name in awaited & failed.keys()}
 
     def forget(self) -> None:
         """Forget all: it is told again."""
@@ -210,7 +231,8 @@ class Progress:
         """Return how long canary updates wait between their steps, all in all, seconds."""
         found = [
             canary.pause_s * len(canary.steps)
-            for service in self._services.values()
+            for name, service in self._services.items()
+            if name in self._wanted
             if service.rollout is not None and service.rollout.canary is not None
             if (canary := service.record.spec.dray.canary) is not None
         ]
@@ -285,6 +307,18 @@ def has_ended(service: Service) -> bool:
     return service.is_converged or is_over
 
 
+def _awaited_jobs(service: Service, revision: int) -> list[str]:
+    """Return the jobs that a revision waits for, once nothing else is under way."""
+    is_busy = any(
+        count.state in (SlotState.STARTING, SlotState.STOPPING) for count in service.slots
+    )
+    if service.record.revision < revision or is_busy:
+        return []
+    update = _update_of(service)
+    message = update.message if update is not None and update.to_revision >= revision else ""
+    return _AWAITED_JOB.findall(" ".join((message, *service.problems)))
+
+
 def _update_of(service: Service) -> Rollout | None:
     """Return the update that replaces a service's tasks now; None: none does."""
     rollout = service.rollout
@@ -325,7 +359,9 @@ def _text(service: Service) -> str:
     rollout = service.rollout
     note = f"; {rollout.message}" if rollout is not None and rollout.message else ""
     if service.is_converged:
-        idle = "waits for its schedule" if service.record.spec.dray.schedule else "nothing to run"
+        spec = service.record.spec
+        is_scheduled = spec.dray.schedule and not spec.is_stopped
+        idle = "waits for its schedule" if is_scheduled else "nothing to run"
         return f"converged, {counts or idle}{note}"
     if service.watched_until_unix_s and not any(count.restarts for count in service.slots):
         # Nothing is left to do: what is waited for must be said, or it looks like idleness.
