@@ -63,11 +63,13 @@ async def _remove(
     from dray.cli.storage.removals import compare_volumes, list_volumes
     from dray.cli.views.text import counted
     from dray.cli.wait.removed import until_gone
+    from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
 
     async with connected(context) as client:
         if services:
             return await _remove_services(client, given, context, project, services)
         before = await list_volumes(client) if given.volumes and not given.detach else None
+        tasks = [] if given.detach else await list_tasks_to_stop(client, project)
         reply = await client.remove_project(project, remove_volumes=given.volumes)
         tell_warnings(context, reply.header)
         if given.detach:
@@ -87,8 +89,9 @@ async def _remove(
             volumes = f", {counted(count, 'volume')}" if count else ""
             for note in notes:
                 context.warn(note)
-    print(f"project {project}: removed, {counted(reply.tasks, 'task')}{volumes}", file=context.out)
-    return ExitCode.CONVERGED
+        summary = f"{counted(reply.tasks, 'task')}{volumes}"
+        print(f"project {project}: removed, {summary}", file=context.out)
+        return await confirm_stopped(client, context, tasks)
 
 
 async def remove_services(
@@ -128,6 +131,7 @@ async def _remove_services(
     from dray.cli.exit_status import UsageError
     from dray.cli.screen.status_line import StatusLine
     from dray.cli.wait.removed import until_ended
+    from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
 
     if given.volumes:
         raise UsageError(
@@ -137,6 +141,7 @@ async def _remove_services(
                 "come back"
             ),
         )
+    tasks = [] if given.detach else await list_tasks_to_stop(client, project, services)
     await remove_services(client, project, services)
     names = ", ".join(f"{project}/{name}" for name in services)
     if given.detach:
@@ -150,4 +155,4 @@ async def _remove_services(
         context.warn(f"{names}: still being removed after {given.timeout:g} s")
         return ExitCode.TIMED_OUT
     print(f"{names}: removed", file=context.out)
-    return ExitCode.CONVERGED
+    return await confirm_stopped(client, context, tasks)

@@ -31,12 +31,16 @@ async def _scale(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import connected
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
+    from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
 
     project, replicas = _wanted(given, context)
     async with connected(context) as client:
+        stopped = [name for name, count in replicas.items() if not count and not given.detach]
+        tasks = await list_tasks_to_stop(client, project, stopped)
         reply = await client.scale_services(project, replicas)
         view = ChangesView(project, reply.revision, reply.services)
-        return await finish(client, context, given, project, view)
+        status = await finish(client, context, given, project, view)
+        return status or await confirm_stopped(client, context, tasks)
 
 
 def _wanted(given: argparse.Namespace, context: Context) -> tuple[str, dict[str, int]]:

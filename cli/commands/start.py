@@ -40,13 +40,15 @@ async def _start(
         for name in names:
             spec = found[name].record.spec
             kind = spec.mode.kind
+            if spec.is_stopped:
+                continue
             if kind in JOB_KINDS:
                 verb = "run" if spec.dray.schedule else "restart"
                 hint = f"`dray {verb} {project}/{name}` starts it"
                 context.warn(f"{name} is not changed: it is a job; {hint}")
             elif kind is not ServiceModeKind.REPLICATED:
                 context.warn(f"{name} is not changed: it runs on every node")
-        off = [each.record for each in found.values() if each.record.spec.mode.is_off]
+        off = [each.record for each in found.values() if each.record.spec.is_stopped]
         before = {each.spec.name: await _before(client, project, each.spec.name) for each in off}
         if names:  # whoever names one that never ran wants it to run
             wanted = {name: number or 1 for name, number in before.items()}

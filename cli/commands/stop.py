@@ -13,8 +13,10 @@ from dray.cli.exit_status import ExitCode
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from dray.cli.views.changes import ChangesView
     from dray.client import Client
-    from dray.views import Service
+    from dray.model import ServiceSpec
+    from dray.views import Job, Run, Service
 
 __all__ = ["add_arguments", "chosen_services", "run", "scale"]
 
@@ -33,61 +35,162 @@ async def _stop(
     given: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
     from dray.cli.connection import connected
-    from dray.cli.wait.converged import has_ended
-    from dray.model import JOB_KINDS, ServiceModeKind
+    from dray.cli.wait.converged import finish
+    from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
 
     async with connected(context) as client:
-        if names and (ended := await _end_runs(client, context, project, names)):
-            names = [name for name in names if name not in ended]
-            if not names:
-                return ExitCode.CONVERGED
-        found = await chosen_services(client, project, names)
-        running, left = {}, []
-        for name, service in found.items():
-            mode = service.record.spec.mode
-            if service.record.spec.dray.run is not None:
+        runs, others = await _split_names(client, context, project, names)
+        services = await chosen_services(client, project, others) if others or not names else {}
+        stoppable, is_partial = _select_stoppable(context, project, services)
+        tasks = [] if given.detach else await list_tasks_to_stop(client, project)
+        view = await _scale_to_zero(client, context, project, stoppable)
+        if not names:  # listed only now, when no schedule can start another one
+            runs = await _list_scheduled_runs(client, project, stoppable)
+        await _end_runs(client, context, project, runs)
+        status = ExitCode.CONVERGED
+        if view is not None:
+            status = await finish(client, context, given, project, view)
+        elif not runs:
+            context.warn("nothing to stop")
+        if not given.detach:
+            stopped = {*stoppable, *runs}
+            tasks = [task for task in tasks if task.slot.service in stopped]
+            status = status or await _wait_for_runs(client, context, project, runs, given.timeout)
+            status = status or await confirm_stopped(client, context, tasks)
+    return status or (ExitCode.REFUSED if names and is_partial else ExitCode.CONVERGED)
+
+
+def _select_stoppable(
+    context: Context, project: str, services: Mapping[str, Service]
+) -> tuple[dict[str, ServiceSpec], bool]:
+    """Return the services that can be stopped, and whether another one keeps running."""
+    from dray.cli.wait.converged import has_ended
+    from dray.model import JOB_KINDS, ONLY_BY_HAND
+
+    stoppable, reasons = {}, {}
+    for name, service in services.items():
+        spec = service.record.spec
+        if spec.dray.run is not None:
+            if not spec.dray.run.due_unix_s:
                 context.warn(f"{name} keeps running: `dray stop {project}/{name}` stops it")
-            elif mode.kind is ServiceModeKind.REPLICATED:
-                if mode.replicas:
-                    running[name] = 0
-            elif mode.kind not in JOB_KINDS:
-                left.append((name, "it runs on every node"))
-            elif not has_ended(service):
-                left.append((name, "it is a job that is still running"))
-        for name, reason in left:
-            hint = f"`dray down {project}/{name}` removes it"
-            context.warn(f"{name} is not changed: {reason}; {hint}")
-        status = await scale(client, context, given, project, running)
-    return ExitCode.REFUSED if names and left and status is ExitCode.CONVERGED else status
+        elif spec.is_scalable:
+            stoppable[name] = spec
+        elif spec.mode.kind not in JOB_KINDS:
+            reasons[name] = "it runs on every node"
+        elif spec.dray.schedule not in ("", ONLY_BY_HAND):
+            reasons[name] = "it runs on every node, by its schedule"
+        elif not has_ended(service):
+            reasons[name] = "it is a job that is still running"
+    for name, reason in reasons.items():
+        context.warn(f"{name} is not changed: {reason}; `dray down {project}/{name}` removes it")
+    return stoppable, bool(reasons)
 
 
-async def _end_runs(
+async def _scale_to_zero(
+    client: Client, context: Context, project: str, specs: Mapping[str, ServiceSpec]
+) -> ChangesView | None:
+    """Stop services and suspend schedules in one write; None: all are stopped already."""
+    from dray.cli.views.changes import ChangesView
+    from dray.errors import FailedPrecondition
+
+    replicas = {name: 0 for name, spec in specs.items() if not spec.is_stopped}
+    if not replicas:
+        return None
+    try:
+        reply = await client.scale_services(project, replicas)
+    except FailedPrecondition as error:
+        others = {name: specs[name] for name in replicas if not specs[name].dray.schedule}
+        if len(others) == len(replicas) or "only replicated services" not in error.message:
+            raise
+        for name in sorted(replicas.keys() - others.keys()):
+            context.warn(f"{name} keeps its schedule: upgrade the managers to suspend it")
+        return await _scale_to_zero(client, context, project, others)
+    return ChangesView(project, reply.revision, reply.services)
+
+
+async def _split_names(
     client: Client, context: Context, project: str, names: list[str]
-) -> frozenset[str]:
-    """End the named runs, and those of named jobs that have nothing else; return their names.
+) -> tuple[list[str], list[str]]:
+    """Return the active runs that `names` mean, and the remaining names.
 
-    A service of which somebody runs a command is stopped like any other, and the command goes on.
+    The name of a scheduled job means its runs. That of a service does not: a `dray run` of it
+    continues.
     """
-    from dray.errors import DrayError, ErrorCode, NotFound
     from dray.names import run_name
 
+    runs: list[str] = []
+    matched: set[str] = set()
+    for job in await _list_jobs(client, project) if names else ():
+        is_named = bool(job.schedule) and job.service in names
+        active = (run_name(job.service, run.number) for run in _active_runs(job))
+        runs += [name for name in active if is_named or name in names]
+        if is_named:
+            matched.add(job.service)
+        if is_named and job.next_unix_s:
+            command = f"dray scale {project}/{job.service}=0"
+            context.warn(f"{job.service} keeps its schedule: `{command}` suspends it")
+    return runs, [name for name in names if name not in matched and name not in runs]
+
+
+async def _list_scheduled_runs(
+    client: Client, project: str, specs: Mapping[str, ServiceSpec]
+) -> list[str]:
+    """Return the active runs that the schedules of these services have started."""
+    from dray.names import run_name
+
+    if not any(spec.dray.schedule for spec in specs.values()):
+        return []
+    jobs = (job for job in await _list_jobs(client, project) if job.service in specs)
+    return [
+        run_name(job.service, run.number)
+        for job in jobs
+        for run in _active_runs(job)
+        if run.due_unix_s
+    ]
+
+
+async def _list_jobs(client: Client, project: str) -> tuple[Job, ...]:
+    from dray.errors import DrayError, ErrorCode
+
     try:
-        jobs = (await client.list_jobs(project)).jobs
+        return (await client.list_jobs(project)).jobs
     except DrayError as error:
-        if error.code is ErrorCode.UNIMPLEMENTED:  # that scheduler is of the last release
-            return frozenset()
+        if error.code is ErrorCode.UNIMPLEMENTED:  # the scheduler is of an older release
+            return ()
         raise
-    ended: set[str] = set()
-    for job in jobs:
-        for run in job.runs:
-            name = run_name(job.service, run.number)
-            meant = {name, job.service if job.schedule else name} & set(names)
-            if meant and run.number and run.exit_code is None:
-                with contextlib.suppress(NotFound):  # it is over
-                    await client.stop_run(project, name)
-                context.warn(f"stopping {name}")
-                ended |= meant
-    return frozenset(ended)
+
+
+def _active_runs(job: Job) -> list[Run]:
+    return [run for run in job.runs if run.number and run.exit_code is None]
+
+
+async def _end_runs(client: Client, context: Context, project: str, runs: list[str]) -> None:
+    from dray.errors import NotFound
+
+    for name in runs:
+        with contextlib.suppress(NotFound):  # it has just ended
+            await client.stop_run(project, name)
+        context.warn(f"stopping {name}")
+
+
+async def _wait_for_runs(
+    client: Client, context: Context, project: str, runs: list[str], timeout_s: float
+) -> ExitCode:
+    import asyncio
+
+    from dray.cli.screen.status_line import StatusLine
+    from dray.cli.wait.removed import until_ended
+
+    if not runs:
+        return ExitCode.CONVERGED
+    try:
+        async with asyncio.timeout(timeout_s):
+            with StatusLine(context.err) as line:
+                await until_ended(client, project, runs, line.show)
+    except TimeoutError:
+        context.warn(f"{', '.join(runs)}: still stopping after {timeout_s:g} s")
+        return ExitCode.TIMED_OUT
+    return ExitCode.CONVERGED
 
 
 async def chosen_services(client: Client, project: str, names: list[str]) -> dict[str, Service]:

@@ -99,7 +99,7 @@ async def until_ended(
 
     while True:
         tasks = (await client.list_tasks(project)).tasks
-        left = sum(each.slot.service in services for each in tasks)
+        left = sum(task.slot.service in services for task in tasks if task.task_id is not None)
         if not left:
             return
         say(f"{', '.join(services)}: {counted(left, 'container')} still stopping")

@@ -18,9 +18,15 @@ from dray.cli.exit_status import ExitCode, exit_code_of
 from dray.cli.settings import CliSettings, OutputFormat
 from dray.errors import DrayError
 from dray.model import (
+    AttemptReport,
+    AttemptState,
+    Dependency,
+    DependencyCondition,
     Event,
     EventKind,
     EventLevel,
+    JobRun,
+    NodeCondition,
     PortProtocol,
     PublishMode,
     ServiceExtensions,
@@ -28,11 +34,13 @@ from dray.model import (
     ServiceModeKind,
     ServiceRevision,
 )
+from dray.scheduler.planning.jobs.runs import run_of
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import JobVerdict
-from dray.scheduler.store.interface import Put
-from tests.builders import a_port, a_service, a_slot, a_task
+from dray.scheduler.store.interface import Delete, Put
+from dray.views import SlotState, Task
+from tests.builders import a_key, a_port, a_service, a_slot, a_task, node_id
 from tests.contract.client.rig import Cluster, cluster, events, project_of, running, with_nodes
 
 GLOBAL = ServiceMode(ServiceModeKind.GLOBAL)
@@ -273,3 +281,96 @@ async def test_names_for_the_shell(folder: Path) -> None:
         text = "services: {api: {image: a}, db: {image: b, profiles: [all]}}\n"
         await asyncio.to_thread((folder / "compose.yaml").write_text, text)
         assert (await typed(made, "completion", "services"))[1] == "api\ndb\n"
+
+
+async def cut_off(made: Cluster, **memory: object) -> None:
+    """Let node n1 be down since time 100."""
+    node = replace(made.observed.nodes[node_id(1)], condition=NodeCondition.DOWN)
+    nodes = {**made.observed.nodes, node_id(1): replace(node, since_unix_s=100.0)}
+    made.observed = replace(made.observed, nodes=nodes)
+    made.lead(**memory)
+
+
+@pytest.mark.parametrize("is_singleton", [False, True])
+@pytest.mark.parametrize(
+    "command", ["stop -p shop", "scale shop/web=0", "down shop/web", "down -p shop"]
+)
+async def test_a_container_on_a_cut_off_node_is_not_reported_as_stopped(
+    command: str, is_singleton: bool
+) -> None:
+    """The leader gives its task up, but only a singleton is sure to have ended."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        web = a_service("web", dray=ServiceExtensions(singleton=is_singleton))
+        await client.apply_project(project_of(web, a_service("spare", replicas=0)))
+        await made.assign({1: [a_task(1, a_slot(1))]})
+        made.report(running(a_task(1)))
+        await cut_off(made)
+        revision = made.first.mirror.snapshot.revision
+        stopping = asyncio.create_task(typed(made, *command.split()))
+        await made.first.mirror.wait_changed(revision)
+        await made.assign({1: []})
+        if command == "down -p shop":
+            await made.write(Delete(keys.project_key("shop")))
+        status, _, err = await stopping
+        assert status == (ExitCode.CONVERGED if is_singleton else ExitCode.TIMED_OUT)
+        assert ("web.1 may still run on node n1, which is down" in err) != is_singleton
+
+
+@pytest.mark.parametrize(
+    ("ended_unix_s", "expected"), [(50.0, ExitCode.CONVERGED), (101.0, ExitCode.TIMED_OUT)]
+)
+async def test_a_stop_remembers_a_task_that_a_failover_left_behind(
+    ended_unix_s: float, expected: ExitCode
+) -> None:
+    """So does a second stop. A task that ended before its node went down does not count."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(project_of(a_service("web")))
+        task = a_task(1)
+        report = AttemptReport(task.task_id, 1, AttemptState.STOPPED, since_unix_s=ended_unix_s)
+        past = Task(task.slot, SlotState.STOPPING, task.task_id, node_id(1), observed=report)
+        await cut_off(made, replaced={a_key("web"): (replace(past, is_replaced=True),)})
+        for _ in range(2):
+            assert (await typed(made, "stop", "shop/web"))[0] == expected
+
+
+async def test_a_stop_of_a_project_suspends_its_schedules() -> None:
+    """It ends scheduled runs and waits for them; `dray start` resumes the schedule."""
+    job = ServiceMode(ServiceModeKind.REPLICATED_JOB, 2)
+    dump = a_service("dump", mode=job, dray=ServiceExtensions(schedule="@every 60s"))
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(project_of(a_service("web"), dump))
+        key = a_key("dump-run-1")
+        run = run_of(made.first.mirror.snapshot.services[a_key("dump")], JobRun("dump", 1, 60), 60)
+        await made.write(Put(keys.service_key(key), encode(run)))
+        await made.assign({1: [a_task(1, a_slot(1, "dump-run-1"))]})
+        status, _, err = await typed(made, "stop", "-p", "shop", "--timeout", "1")
+        assert (status, "dump-run-1" in err) == (ExitCode.TIMED_OUT, True)
+        assert made.first.mirror.snapshot.services[key].spec.dray.run.stopped
+        assert (await client.list_jobs("shop")).jobs[0].next_unix_s == 0
+        await made.assign({1: []})
+        assert (await typed(made, "stop", "-p", "shop"))[0] == ExitCode.CONVERGED
+        assert (await typed(made, "start", "-p", "shop", "-d"))[0] == ExitCode.CONVERGED
+        assert made.first.mirror.snapshot.services[a_key("dump")].spec == dump
+        assert "`dray scale shop/dump=0`" in (await typed(made, "stop", "shop/dump", "-d"))[2]
+        assert (await client.list_jobs("shop")).jobs[0].next_unix_s > 0
+
+
+@pytest.mark.parametrize("command", ["restart shop/web", "scale shop/web=2", "start shop/web"])
+async def test_a_wait_ends_at_a_failed_migration_that_the_command_did_not_name(
+    command: str,
+) -> None:
+    """The service would wait for it forever."""
+    migrate = a_service("migrate", mode=ServiceMode(ServiceModeKind.REPLICATED_JOB, 1))
+    needs = (Dependency("migrate", DependencyCondition.COMPLETED),)
+    web = replace(a_service("web", replicas=int(command != "start shop/web")), depends_on=needs)
+    async with cluster() as made, made.client() as client:
+        await client.apply_project(project_of(web, migrate))
+        verdict = JobVerdict(a_slot(1, "migrate"), ServiceRevision(1), 1, "")
+        await made.write(Put(keys.job_key(verdict.slot), encode(verdict)))
+        made.lead(notes={"shop/web": "waits for migrate to complete"})
+        status, _, err = await typed(made, *command.split(), "--timeout", "5")
+        assert status == ExitCode.REFUSED
+        assert "shop/migrate has failed" in err

@@ -23,7 +23,6 @@ from dray.model import (
     RevisionOutcome,
     SecretSpec,
     ServiceKey,
-    ServiceModeKind,
     ServiceRecord,
     ServiceSpec,
     VolumeSpec,
@@ -514,7 +513,7 @@ def scale_services(
 
 
 def _check_scale(spec: ServiceSpec, replicas: int) -> None:
-    if spec.mode.kind is not ServiceModeKind.REPLICATED:
+    if not spec.is_scalable:
         kind = spec.mode.kind.name.lower().replace("_", "-")
         raise FailedPrecondition(
             f"service {spec.name} is {kind}, only replicated services can be scaled",
