@@ -1,4 +1,4 @@
-"""A whole cluster on one machine: etcd, a scheduler and a node, as child processes."""
+"""Runs a single-node development cluster: etcd, a scheduler and a node as child processes."""
 
 from dray.cli.dev.cluster import DevCluster, DevSettings
 

@@ -1,8 +1,8 @@
-"""Supervises child processes: readiness, restarts with a back-off, an ordered end.
+"""Supervises the child processes of `dray dev`: readiness, restarts and ordered shutdown.
 
-A child is started, must become ready, and is started again with a back-off when it ends. One that
-keeps ending is given up, and the end of its log says why. How long it may take to become ready is
-counted in seconds in which it and the others only wait (`work.py`): a slow machine gets its time.
+A child must become ready after it starts, and is restarted with backoff when it exits. One that
+keeps exiting fails the command with its log tail. The readiness timeout counts only time in which
+the children are idle (`work.py`), so a slow host does not time out.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from dray.retry import Backoff
 __all__ = ["Child", "Children"]
 
 LOOK_AGAIN_S: Final = 0.05
-TELL_EVERY_S: Final = 20.0  # what is waited for
-ENDS_MAX: Final = 5  # ends of one child within `ENDS_WINDOW_S` that are borne
+TELL_EVERY_S: Final = 20.0  # between "still starting" messages
+ENDS_MAX: Final = 5  # this many exits within `ENDS_WINDOW_S` are fatal
 ENDS_WINDOW_S: Final = 60.0
 STOP_LIMIT_S: Final = 20.0  # from a child's SIGTERM to its SIGKILL
 RESTART: Final = Backoff(first_s=0.5, max_s=10.0)
@@ -37,10 +37,10 @@ class Child:
     """A process to keep running.
 
     Attributes:
-        name: What people call it.
+        name: Its name in messages.
         command: Its command line.
-        is_ready: Whether it does its work; asked again and again until it does.
-        ready_limit_s: How long it may wait until then, work not counted.
+        is_ready: The readiness probe; polled until it succeeds.
+        ready_limit_s: The readiness timeout, counting idle time only.
     """
 
     name: str
@@ -50,7 +50,7 @@ class Child:
 
 
 @dataclass(slots=True)
-class _Running:
+class _RunningChild:
     child: Child
     process: asyncio.subprocess.Process
 
@@ -65,19 +65,19 @@ class Children:
         rng: random.Random,
         restart: Backoff = RESTART,
     ) -> None:
-        """Start nothing yet.
+        """Create a supervisor without children.
 
         Args:
-            logs: Folder of their logs; it exists.
-            say: Gets a line when a child ended and is started again.
-            rng: Draws the jitter of the back-off.
-            restart: How long to wait before a child is started again.
+            logs: An existing directory for their logs.
+            say: Receives progress and restart messages.
+            rng: The source of the backoff's jitter.
+            restart: The delay before a restart.
         """
         self._logs = logs
-        self._say = say
+        self._report = say
         self._rng = rng
         self._restart = restart
-        self._running: list[_Running] = []
+        self._running: list[_RunningChild] = []
 
     def log_of(self, name: str) -> Path:
         """Return where a child's output goes."""
@@ -90,79 +90,81 @@ class Children:
             FailedPrecondition: It ended, or waits for something that does not come.
         """
         began_s = time.monotonic()
-        running = _Running(child, await self._spawn(child))
+        running = _RunningChild(child, await self._spawn(child))
         self._running.append(running)
-        await self._until_ready(running)
+        await self._wait_until_ready(running)
         return time.monotonic() - began_s
 
     async def keep_running(self) -> None:
-        """Start children again when they end; never returns.
+        """Restart children when they exit; never returns.
 
         Raises:
-            FailedPrecondition: One ended too often, or did not become ready again.
+            FailedPrecondition: One exited too often, or did not become ready again.
         """
         try:
             async with asyncio.TaskGroup() as group:
                 for running in self._running:
-                    group.create_task(self._keep(running), name=running.child.name)
+                    group.create_task(self._supervise(running), name=running.child.name)
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
 
     async def stop(self) -> None:
-        """End all children, the last one first; each gets `STOP_LIMIT_S` for a clean end."""
+        """Stop all children in reverse order; each gets `STOP_LIMIT_S` to exit cleanly."""
         while self._running:
             running = self._running.pop()
             if not await end_process(running.process, STOP_LIMIT_S):
-                self._say(
+                self._report(
                     f"{running.child.name} did not stop within {STOP_LIMIT_S:.0f} s, and was killed"
                 )
 
-    async def _keep(self, running: _Running) -> None:
-        ends: deque[float] = deque(maxlen=ENDS_MAX)
+    async def _supervise(self, running: _RunningChild) -> None:
+        exit_times: deque[float] = deque(maxlen=ENDS_MAX)
         while True:
             status = await running.process.wait()
             now_s = time.monotonic()
-            ends.append(now_s)
-            if len(ends) == ENDS_MAX and now_s - ends[0] < ENDS_WINDOW_S:
+            exit_times.append(now_s)
+            if len(exit_times) == ENDS_MAX and now_s - exit_times[0] < ENDS_WINDOW_S:
                 raise await self._failure(running.child, f"stopped {ENDS_MAX} times in a minute")
-            recent = sum(now_s - end_s < ENDS_WINDOW_S for end_s in ends)
-            self._say(f"{running.child.name} ended with status {status} and is started again")
+            recent = sum(now_s - end_s < ENDS_WINDOW_S for end_s in exit_times)
+            self._report(f"{running.child.name} ended with status {status} and is started again")
             await asyncio.sleep(self._restart.delay_s(recent, self._rng))
             running.process = await self._spawn(running.child)
-            await self._until_ready(running)
+            await self._wait_until_ready(running)
 
     async def _spawn(self, child: Child) -> asyncio.subprocess.Process:
         return await start_process(child.name, child.command, self.log_of(child.name))
 
     def patience(self, limit_s: float, *others: int) -> Patience:
-        """Return a limit for what the children, and other processes by number, only wait."""
-        return Patience(limit_s, lambda: (*(each.process.pid for each in self._running), *others))
+        """Return an idle timeout that watches the children and any other given process ids."""
+        return Patience(
+            limit_s, lambda: (*(running.process.pid for running in self._running), *others)
+        )
 
-    async def _until_ready(self, running: _Running) -> None:
+    async def _wait_until_ready(self, running: _RunningChild) -> None:
         child = running.child
-        patience = self.patience(child.ready_limit_s)
-        tell_at_s = TELL_EVERY_S
+        idle_timeout = self.patience(child.ready_limit_s)
+        report_at_s = TELL_EVERY_S
         while not await child.is_ready():
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LOOK_AGAIN_S):
                     status = await running.process.wait()
                     raise await self._failure(child, f"ended with status {status}")
-            if await patience.is_over():
+            if await idle_timeout.is_over():
                 what = f"is still not ready after {child.ready_limit_s:.0f} s"
                 raise await self._failure(child, what)
-            if patience.waits.passed_s >= tell_at_s:
-                tell_at_s += TELL_EVERY_S
-                await self._tell_progress(child, patience.waits.passed_s)
+            if idle_timeout.waits.passed_s >= report_at_s:
+                report_at_s += TELL_EVERY_S
+                await self._report_progress(child, idle_timeout.waits.passed_s)
 
-    async def _tell_progress(self, child: Child, passed_s: float) -> None:
+    async def _report_progress(self, child: Child, passed_s: float) -> None:
         lines = await asyncio.to_thread(last_lines, self.log_of(child.name))
-        told = f"; its last output: {lines[-1]}" if lines else ""
-        self._say(f"{child.name:<10} is still starting after {passed_s:.0f} s{told}")
+        suffix = f"; its last output: {lines[-1]}" if lines else ""
+        self._report(f"{child.name:<10} is still starting after {passed_s:.0f} s{suffix}")
 
     async def _failure(self, child: Child, what: str) -> FailedPrecondition:
         path = self.log_of(child.name)
         lines = await asyncio.to_thread(last_lines, path)
         if not lines:
             return FailedPrecondition(f"{child.name} {what}, and its log {path} is empty")
-        told = "".join(f"\n  {line}" for line in lines)
-        return FailedPrecondition(f"{child.name} {what}; the end of {path}:{told}")
+        log_tail = "".join(f"\n  {line}" for line in lines)
+        return FailedPrecondition(f"{child.name} {what}; the end of {path}:{log_tail}")

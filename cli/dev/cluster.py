@@ -1,4 +1,4 @@
-"""The processes of a one-machine cluster, in the order in which they start."""
+"""Defines the processes of the `dray dev` cluster and starts them in order."""
 
 from __future__ import annotations
 
@@ -29,22 +29,22 @@ CONNECT_LIMIT_S: Final = 1.0
 PORT_LOOK_S: Final = 0.1
 INIT_LIMIT_S: Final = 30.0
 ETCD_QUOTA_BYTES: Final = 2 * 1024**3
-ASKED_S: Final = 2.0  # one question to a scheduler that is starting
+ASKED_S: Final = 2.0  # for one call to a starting scheduler
 _LIMITS: Final = ClientLimits(call_s=ASKED_S, attempt_s=ASKED_S, unreachable_s=ASKED_S)
 
 
 @dataclass(frozen=True, slots=True)
 class DevSettings:
-    """Where a cluster of one machine keeps its data and is reached.
+    """The data directory and ports of a single-node development cluster.
 
     Attributes:
-        data: Folder of everything that it keeps.
-        docker_host: Socket of the Docker Engine, "unix:///…".
-        api_port: Where its scheduler serves.
-        etcd_port: Where its etcd serves; the next one is etcd's own.
-        gossip_port: Gossip of its node.
-        metrics_port: Metrics of its scheduler; the next one is the node's.
-        node_name: Name of the machine.
+        data: The directory for all its state.
+        docker_host: The Docker Engine's socket, "unix:///…".
+        api_port: The scheduler's API port.
+        etcd_port: etcd's client port; the next one is its peer port.
+        gossip_port: The node's gossip port.
+        metrics_port: The scheduler's metrics port; the next one is the node's.
+        node_name: The node's name.
     """
 
     data: Path
@@ -70,14 +70,14 @@ class DevCluster:
     """etcd, one scheduler and one node of this machine: the same programs as in any cluster."""
 
     def __init__(self, settings: DevSettings, say: Callable[[str], None]) -> None:
-        """Start nothing yet; `say` gets a line for everything that happens."""
+        """Prepare the cluster without starting it; `say` receives progress messages."""
         self._settings = settings
-        self._say = say
+        self._report = say
         self._logs = settings.data / "log"
 
     @contextlib.asynccontextmanager
     async def up(self) -> AsyncIterator[Children]:
-        """Bring everything up, in order; end it when the block ends.
+        """Start all processes in order, and stop them when the block exits.
 
         Containers keep running: the node daemon leaves them, and the next one adopts them.
 
@@ -86,12 +86,12 @@ class DevCluster:
                 message says what and why. Nothing runs any more.
         """
         lock = await asyncio.to_thread(self._prepare)
-        children = Children(self._logs, self._say, random.Random())
+        children = Children(self._logs, self._report, random.Random())
         try:
-            await self._until_free()
+            await self._wait_for_free_ports()
             for child in (self._etcd(), self._scheduler(), self._node()):
                 took_s = await children.start(child)
-                self._say(f"{child.name:<10} ready in {took_s:.1f} s")
+                self._report(f"{child.name:<10} ready in {took_s:.1f} s")
                 if child.name == "etcd":
                     await self._init(children)
             yield children
@@ -100,7 +100,7 @@ class DevCluster:
             os.close(lock)
 
     def _prepare(self) -> int:
-        """Look for what would fail later with a worse message; make folders and take the lock."""
+        """Check the prerequisites, create the directories and take the lock."""
         if shutil.which("etcd") is None:
             raise FailedPrecondition(
                 "there is no etcd on this machine's PATH",
@@ -115,13 +115,13 @@ class DevCluster:
         self._logs.mkdir(parents=True, exist_ok=True, mode=0o700)
         return _lock(self._settings.data)
 
-    async def _until_free(self) -> None:
+    async def _wait_for_free_ports(self) -> None:
         """Wait until what a killed `dray dev` left has ended; its ports would pass for ours."""
         settings = self._settings
         ports = (settings.etcd_port, settings.etcd_port + 1, settings.api_port)
         for port in (*ports, settings.metrics_port, settings.metrics_port + 1):
             for _ in range(round(STOP_LIMIT_S / PORT_LOOK_S)):
-                if not await _listens(port)():
+                if not await _port_probe(port)():
                     break
                 await asyncio.sleep(PORT_LOOK_S)
             else:
@@ -130,7 +130,7 @@ class DevCluster:
                 )
 
     async def _init(self, children: Children) -> None:
-        """Make the cluster, unless an earlier run has."""
+        """Run `dray init`, which does nothing if an earlier run created the cluster."""
         command = (*DRAY, "init", "--if-absent", "--etcd", self._settings.etcd_url)
         process = await asyncio.create_subprocess_exec(
             *command,
@@ -138,16 +138,16 @@ class DevCluster:
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
         )
-        patience = children.patience(INIT_LIMIT_S, process.pid)
-        ended = asyncio.create_task(process.communicate())
-        while not (await asyncio.wait({ended}, timeout=PORT_LOOK_S))[0]:
-            if await patience.is_over():
+        idle_timeout = children.patience(INIT_LIMIT_S, process.pid)
+        finished = asyncio.create_task(process.communicate())
+        while not (await asyncio.wait({finished}, timeout=PORT_LOOK_S))[0]:
+            if await idle_timeout.is_over():
                 process.kill()
-                await ended
+                await finished
                 raise FailedPrecondition(
                     f"`dray init` could not reach etcd for {INIT_LIMIT_S:.0f} s"
                 )
-        output, _ = await ended
+        output, _ = await finished
         if process.returncode:
             raise FailedPrecondition(f"`dray init` failed: {output.decode().strip()}")
 
@@ -166,7 +166,7 @@ class DevCluster:
             "log-level": "warn",
         }
         command = ("etcd", *(f"--{name}={value}" for name, value in flags.items()))
-        return Child("etcd", command, _listens(settings.etcd_port))
+        return Child("etcd", command, _port_probe(settings.etcd_port))
 
     def _scheduler(self) -> Child:
         settings = self._settings
@@ -206,7 +206,7 @@ class DevCluster:
 
 
 def _lock(data: Path) -> int:
-    """Take the folder's lock and return its file: two clusters in one would ruin each other."""
+    """Lock the data directory, which two clusters would corrupt; return the descriptor."""
     lock = take_lock(data / "lock")
     if lock is None:
         raise FailedPrecondition(
@@ -215,7 +215,7 @@ def _lock(data: Path) -> int:
     return lock
 
 
-def _listens(port: int) -> Callable[[], Awaitable[bool]]:
+def _port_probe(port: int) -> Callable[[], Awaitable[bool]]:
     async def is_ready() -> bool:
         try:
             async with asyncio.timeout(CONNECT_LIMIT_S):

@@ -1,8 +1,8 @@
-"""Time limits that count only waiting, not work, and so hold on slow machines.
+"""Implements timeouts that count only the time in which the watched processes are idle.
 
-What takes a second here takes twenty on a small board or an emulated processor. So the time of a
-start is not limited, but the part of it in which nobody works: there something is missing that does
-not come. Who would work and gets no processor works.
+A startup that takes a second on a fast host takes twenty on a small board or under emulation. So
+the total time is not limited, only the time in which no process uses the CPU, which suggests a wait
+for something that will not come. Time spent runnable but not scheduled counts as work.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ _NS: Final = 1e9
 
 
 class Waits:
-    """The sum of the time in which nobody worked."""
+    """Accumulates the time in which no watched process was busy."""
 
     def __init__(self, now_s: float, worked_s: float) -> None:
-        """Begin now.
+        """Start counting.
 
         Args:
-            now_s: Monotonic.
-            worked_s: What the processes have worked so far, added up.
+            now_s: The monotonic time.
+            worked_s: The processes' total busy time so far.
         """
         self._began_s = self._last_s = now_s
         self._worked_s = worked_s
@@ -35,7 +35,7 @@ class Waits:
         self.waited_s = 0.0
 
     def note(self, now_s: float, worked_s: float) -> None:
-        """Take another look; of a process that has ended the work is missing in the sum."""
+        """Add a sample. The total may shrink, because exited processes drop out of it."""
         passed_s, work_s = now_s - self._last_s, max(0.0, worked_s - self._worked_s)
         self.waited_s += max(0.0, passed_s - work_s)
         self._last_s, self._worked_s = now_s, worked_s
@@ -43,35 +43,35 @@ class Waits:
 
 
 class Patience:
-    """Waits for processes as long as they work."""
+    """A timeout that advances only while the watched processes are idle."""
 
     def __init__(self, limit_s: float, process_ids: Callable[[], Iterable[int]]) -> None:
-        """Begin to count.
+        """Start counting.
 
         Args:
-            limit_s: How long they may only wait.
-            process_ids: Whose work counts: those that are waited for, and those that they need.
+            limit_s: The idle time allowed.
+            process_ids: Returns the processes being waited for and those that they depend on.
         """
-        self._limit_s = limit_s
+        self._timeout_s = limit_s
         self._process_ids = process_ids
         self.waits = Waits(time.monotonic(), 0.0)
 
     async def is_over(self) -> bool:
-        """Return whether they have waited for too long."""
+        """Return whether the processes have been idle for too long."""
         worked_s = await asyncio.to_thread(_worked_s, tuple(self._process_ids()))
         self.waits.note(time.monotonic(), worked_s)
-        return self.waits.waited_s >= self._limit_s
+        return self.waits.waited_s >= self._timeout_s
 
 
 def _worked_s(process_ids: tuple[int, ...]) -> float:
-    """Return how long the threads of processes ran, or would have run on a free processor."""
-    files = (file for each in process_ids for file in PROCESSES.glob(f"{each}/task/*/schedstat"))
-    return sum(map(_ran_s, files))
+    """Return the total time that the processes' threads were running or runnable."""
+    files = (file for pid in process_ids for file in PROCESSES.glob(f"{pid}/task/*/schedstat"))
+    return sum(map(_read_busy_s, files))
 
 
-def _ran_s(file: Path) -> float:
+def _read_busy_s(file: Path) -> float:
     try:
         ran_ns, kept_waiting_ns, _ = file.read_text().split()
-    except (OSError, ValueError):  # it has ended meanwhile
+    except (OSError, ValueError):  # the thread has exited
         return 0.0
     return (int(ran_ns) + int(kept_waiting_ns)) / _NS

@@ -1,1 +1,1 @@
-"""Serves the Docker Engine API of the whole cluster; `core` decides what is answered."""
+"""Serves a Swarm-compatible Docker Engine API for the cluster; `core` holds the translation."""

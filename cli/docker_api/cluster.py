@@ -1,4 +1,7 @@
-"""Reads the cluster for Docker's API, with the settings and the certificate of the command."""
+"""Gives the Docker API server a shared cluster client and caches of what it reads.
+
+The client uses the settings and the certificate of the command.
+"""
 
 from __future__ import annotations
 
@@ -22,10 +25,10 @@ from dray.views import ResponseHeader, Task
 
 __all__ = ["Cluster"]
 
-_CLIENT_S: Final = 600.0  # then another one is made: certificates are renewed meanwhile
-_LEADER_WAIT_S: Final = 20.0  # an election takes 3 to 8 s
-_LOOK_AGAIN_S: Final = 0.25
-_AT_ONCE: Final = 16  # projects that are fetched at the same time
+_CLIENT_LIFETIME_S: Final = 600.0  # then it is replaced, to pick up renewed certificates
+_LEADER_TIMEOUT_S: Final = 20.0  # an election takes 3 to 8 s
+_POLL_INTERVAL_S: Final = 0.25
+_CONCURRENT_FETCHES_MAX: Final = 16  # projects that are fetched at the same time
 _REVISIONS_MAX: Final = 1_000  # kept in memory
 _REPORTS_MAX: Final = 100_000
 
@@ -39,8 +42,8 @@ _R = TypeVar("_R", bound=_Reply)
 
 
 @dataclass(slots=True)
-class _Held:
-    """A client, until when it serves new calls, and how many calls it serves."""
+class _SharedClient:
+    """A client, the time until which it takes new calls, and its number of calls in progress."""
 
     client: Client
     stack: contextlib.AsyncExitStack
@@ -49,7 +52,7 @@ class _Held:
 
 
 class Cluster:
-    """The cluster, as the person who runs the command may see it."""
+    """Cached access to the cluster, with the permissions of the command's user."""
 
     def __init__(
         self,
@@ -61,17 +64,17 @@ class Cluster:
         """Connect on first use.
 
         Args:
-            context: What to connect with.
-            clock: Measures the time.
-            for_task: The machine's task that it connects for, with the machine's certificate.
-            renewed: Returns what to connect with later, from what it was before and the scheduler
-                that was tried first; blocks.
+            context: The connection settings.
+            clock: The time source.
+            for_task: The local task on whose behalf it connects, with the node's certificate.
+            renewed: Returns the settings for reconnecting, from the previous ones and the scheduler
+                to try first; blocks.
         """
-        self._renewed = renewed
+        self._refresh_context = renewed
         self._context = context
         self._for_task = for_task
         self._clock = clock
-        self._newest: _Held | None = None
+        self._newest: _SharedClient | None = None
         self._connecting = asyncio.Lock()
         self._record: ClusterRecord | None = None
         self._projects: dict[str, StoredProject] = {}
@@ -82,38 +85,38 @@ class Cluster:
 
     @contextlib.asynccontextmanager
     async def client(self) -> AsyncGenerator[Client, None]:
-        """Give a client that others use as well."""
-        held = await self._current()
-        held.users += 1
+        """Yield the shared client."""
+        shared = await self._get_shared_client()
+        shared.users += 1
         try:
-            yield held.client
+            yield shared.client
         except Unavailable:
-            held.until_s = self._clock.monotonic_s()  # the schedulers may be elsewhere by now
+            shared.until_s = self._clock.monotonic_s()  # the schedulers may be elsewhere by now
             raise
         finally:
-            held.users -= 1
-            if held is not self._newest and not held.users:
-                await held.stack.aclose()
+            shared.users -= 1
+            if shared is not self._newest and not shared.users:
+                await shared.stack.aclose()
 
-    async def _current(self) -> _Held:
+    async def _get_shared_client(self) -> _SharedClient:
         async with self._connecting:
             old, now_s = self._newest, self._clock.monotonic_s()
             if old is not None and now_s < old.until_s:
                 return old
             if old is not None:
                 host = old.client.channels.host
-                self._context = await asyncio.to_thread(self._renewed, self._context, host)
+                self._context = await asyncio.to_thread(self._refresh_context, self._context, host)
             stack = contextlib.AsyncExitStack()
             client = await stack.enter_async_context(
                 connected(self._context, for_task=self._for_task)
             )
-            self._newest = _Held(client, stack, now_s + _CLIENT_S)
+            self._newest = _SharedClient(client, stack, now_s + _CLIENT_LIFETIME_S)
             if old is not None and not old.users:
                 await old.stack.aclose()
             return self._newest
 
     async def close(self) -> None:
-        """End the connections."""
+        """Close the client."""
         if self._newest is not None:
             await self._newest.stack.aclose()
             self._newest = None
@@ -121,23 +124,23 @@ class Cluster:
     # --- reading ---
 
     async def observed(self, call: Callable[[], Awaitable[_R]]) -> _R:
-        """Return a reply of a scheduler that knows how tasks are; wait for a leader.
+        """Repeat a call until its response includes observed task state, which needs a leader.
 
         Raises:
             Unavailable: There is none.
         """
-        deadline_s = self._clock.monotonic_s() + _LEADER_WAIT_S
+        deadline_s = self._clock.monotonic_s() + _LEADER_TIMEOUT_S
         while not (reply := await call()).header.is_observed:
             if self._clock.monotonic_s() >= deadline_s:
                 raise Unavailable(
                     "the cluster has no leader, so the state of its tasks is unknown",
                     hint="see `dray status`",
                 )
-            await self._clock.sleep(_LOOK_AGAIN_S)
+            await self._clock.sleep(_POLL_INTERVAL_S)
         return reply
 
     async def record(self, client: Client) -> ClusterRecord:
-        """Return which cluster it is."""
+        """Return the cluster's record, fetched once."""
         if self._record is None:
             self._record = (await client.get_cluster_info()).cluster
         assert self._record is not None
@@ -145,10 +148,10 @@ class Cluster:
 
     async def projects(self, client: Client) -> Sequence[StoredProject]:
         """Return all projects; only those that have changed are fetched."""
-        gate = asyncio.Semaphore(_AT_ONCE)
+        semaphore = asyncio.Semaphore(_CONCURRENT_FETCHES_MAX)
 
         async def fetch(name: str) -> StoredProject | None:
-            async with gate:
+            async with semaphore:
                 try:
                     reply = await client.get_project(name, with_environment=False)
                 except NotFound:  # it has just gone
@@ -160,21 +163,23 @@ class Cluster:
 
         listed = (await client.list_projects()).projects
         kept = {
-            each.name: self._projects[each.name]
-            for each in listed
-            if each.name in self._projects
-            and self._projects[each.name].project.revision == each.revision
+            project.name: self._projects[project.name]
+            for project in listed
+            if project.name in self._projects
+            and self._projects[project.name].project.revision == project.revision
         }
-        missing = [each.name for each in listed if each.name not in kept]
+        missing = [project.name for project in listed if project.name not in kept]
         fetched = await asyncio.gather(*map(fetch, missing))
-        found = kept | {each.spec.name: each for each in fetched if each is not None}
-        self._projects = found
-        return [found[name] for name in sorted(found)]
+        projects = kept | {stored.spec.name: stored for stored in fetched if stored is not None}
+        self._projects = projects
+        return [projects[name] for name in sorted(projects)]
 
     async def names(self, client: Client) -> Callable[[str], ProjectNames]:
-        """Return what tells the names that services of a project refer to."""
-        found = {each.spec.name: ProjectNames.of(each.spec) for each in await self.projects(client)}
-        return lambda name: found.get(name) or ProjectNames.of(ProjectSpec(name))
+        """Return a function that gives the resource names of a project."""
+        by_project = {
+            stored.spec.name: ProjectNames.of(stored.spec) for stored in await self.projects(client)
+        }
+        return lambda name: by_project.get(name) or ProjectNames.of(ProjectSpec(name))
 
     async def revision(self, client: Client, newest: ServiceRecord, number: int) -> ServiceRecord:
         """Return a revision of a service; the newest if that one is not kept any more."""
@@ -193,12 +198,12 @@ class Cluster:
         return self._revisions[key]
 
     def remembered(self, tasks: Sequence[Task]) -> list[Task]:
-        """Return tasks with what was last heard of those of which nothing is known now.
+        """Return the tasks, filling in the last known report where the current one is missing.
 
-        After an election the nodes need a moment to connect. Who balances by what he is told here
-        must not take the containers for gone.
+        After an election the nodes need a moment to reconnect. A load balancer that uses this API
+        must not conclude that the containers are gone.
         """
-        found = []
+        completed = []
         for task in tasks:
             if task.task_id is not None and task.observed is not None:
                 if len(self._reports) >= _REPORTS_MAX:
@@ -206,5 +211,5 @@ class Cluster:
                 self._reports[task.task_id] = task.observed
             elif task.task_id in self._reports:
                 task = replace(task, observed=self._reports[task.task_id])
-            found.append(task)
-        return found
+            completed.append(task)
+        return completed

@@ -1,4 +1,4 @@
-"""Speaks to this machine's Docker Engine: passes requests through, or asks it something itself."""
+"""Talks HTTP to the local Docker Engine, both as a transparent proxy and as a client."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from dray.errors import InvalidRequest, PeerMisbehaved, Unavailable
 
 __all__ = ["Engine", "EngineReply"]
 
-_REPLY_BYTES_MAX: Final = 67_108_864  # of what is asked here: lists of networks, `/info`
+_REPLY_BYTES_MAX: Final = 67_108_864  # for our own requests: network lists, `/info`
 
 
 @dataclass(frozen=True, slots=True)
 class EngineReply:
-    """What the engine answers: status, headers by lower-case name, and body."""
+    """An engine response: status, headers by lower-case name, and body."""
 
     status: int
     headers: Mapping[str, str]
@@ -39,16 +39,18 @@ class EngineReply:
             raise PeerMisbehaved("the Docker Engine did not answer in JSON") from error
 
 
-class _Answer:
-    """Watches an answer go by, to know where it ends."""
+class _ResponseTracker:
+    """Parses a proxied response to find where it ends."""
 
     def __init__(self, request: Incoming) -> None:
         self.is_over = False
-        self.is_tunnel = asyncio.Event()  # bytes in both directions until somebody closes
+        self.is_tunnel = asyncio.Event()  # raw bytes both ways until one side closes
         self._has_body = request.method != "HEAD"
         self._parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
         headers = [("host", "engine")]
-        headers += [(name, value) for name, value in request.headers.items() if name in _KEPT]
+        headers += [
+            (name, value) for name, value in request.headers.items() if name in _UPGRADE_HEADERS
+        ]
         with contextlib.suppress(h11.LocalProtocolError):
             self._parser.send(
                 h11.Request(method=request.method, target=request.uri, headers=headers)
@@ -61,18 +63,18 @@ class _Answer:
         return self.is_over and self._parser.their_state is h11.DONE
 
     def take(self, data: bytes) -> None:
-        """Look at the next bytes."""
+        """Parse the next bytes of the response."""
         if self.is_tunnel.is_set():
             return
         try:
             self._parser.receive_data(data)
-            while not self.is_over and self._look(self._parser.next_event()):
+            while not self.is_over and self._handle_event(self._parser.next_event()):
                 pass
-        except h11.ProtocolError:  # not understood here: the client may do better
+        except h11.ProtocolError:  # tunnel it: the client may understand it
             self.is_tunnel.set()
 
-    def _look(self, event: object) -> bool:
-        """Return whether there may be more to see."""
+    def _handle_event(self, event: object) -> bool:
+        """Handle one parser event; return whether to fetch another."""
         match event:
             case h11.InformationalResponse(status_code=101):
                 self.is_tunnel.set()
@@ -88,11 +90,11 @@ class _Answer:
         return not self.is_tunnel.is_set()
 
 
-_KEPT: Final = frozenset({"connection", "upgrade"})
+_UPGRADE_HEADERS: Final = frozenset({"connection", "upgrade"})
 
 
 def _is_open_ended(response: h11.Response) -> bool:
-    """Return whether an answer ends with its connection: so does a stream without an upgrade."""
+    """Return whether only closing the connection ends the body, as in a non-upgraded stream."""
     names = {name for name, _ in response.headers}
     is_framed = b"content-length" in names or b"transfer-encoding" in names
     return not is_framed and response.status_code not in (204, 304)
@@ -102,7 +104,7 @@ class Engine:
     """The Docker Engine behind a Unix socket."""
 
     def __init__(self, path: str) -> None:
-        """Name its socket; each request has a connection of its own."""
+        """Use the socket at `path`, with a new connection for each request."""
         self._path = path
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -120,7 +122,7 @@ class Engine:
     async def pass_on(
         self, request: Incoming, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> bool:
-        """Pass a request on and its answer back, byte for byte, whatever the connection becomes.
+        """Proxy a request and its response byte for byte, including hijacked connections.
 
         Returns:
             Whether the client's connection can have another request.
@@ -130,20 +132,22 @@ class Engine:
             OSError: The client or the engine has gone.
         """
         from_engine, to_engine = await self._connect()
-        answer = _Answer(request)
-        sending = asyncio.create_task(_send(request, reader, to_engine, answer.is_tunnel))
+        tracker = _ResponseTracker(request)
+        sending = asyncio.create_task(
+            _forward_request(request, reader, to_engine, tracker.is_tunnel)
+        )
         try:
-            while not answer.is_over and (data := await from_engine.read(PIECE_BYTES)):
+            while not tracker.is_over and (data := await from_engine.read(PIECE_BYTES)):
                 writer.write(data)
                 await writer.drain()
-                answer.take(data)
+                tracker.take(data)
         finally:
             sending.cancel()
             await asyncio.wait({sending})
             to_engine.close()
         with contextlib.suppress(asyncio.CancelledError, OSError):
             sending.result()
-        return answer.may_go_on and request.is_whole
+        return tracker.may_go_on and request.is_whole
 
     # --- ask ---
 
@@ -155,20 +159,22 @@ class Engine:
         *,
         body: bytes = b"",
     ) -> EngineReply:
-        """Return what the engine answers to a request; a body is JSON, or a tar.
+        """Send a request and return the engine's response; a body is JSON or a tar archive.
 
         Raises:
             Unavailable: It does not answer.
             PeerMisbehaved: Its answer is too long, or no HTTP.
         """
-        answer = bytearray()
-        async with self._asked(method, uri, headers or {}, body) as (response, pieces):
+        content = bytearray()
+        async with self._open_request(method, uri, headers or {}, body) as (response, pieces):
             async for piece in pieces:
-                answer += piece
-                if len(answer) > _REPLY_BYTES_MAX:
+                content += piece
+                if len(content) > _REPLY_BYTES_MAX:
                     raise PeerMisbehaved(f"the engine's answer to {uri} is too long")
-        found = {name.decode(): value.decode("latin-1") for name, value in response.headers}
-        return EngineReply(response.status_code, found, bytes(answer))
+        response_headers = {
+            name.decode(): value.decode("latin-1") for name, value in response.headers
+        }
+        return EngineReply(response.status_code, response_headers, bytes(content))
 
     async def lines(self, uri: str) -> AsyncGenerator[bytes, None]:
         """Yield the lines of a stream, each with its end.
@@ -178,33 +184,38 @@ class Engine:
             Unavailable: It does not answer.
         """
         rest = b""
-        async with self._asked("GET", uri, {}) as (response, pieces):
+        async with self._open_request("GET", uri, {}) as (response, pieces):
             async for piece in pieces:
                 if response.status_code >= 400:
-                    raise InvalidRequest(_message(piece))
-                *whole, rest = (rest + piece).split(b"\n")
-                for line in whole:
+                    raise InvalidRequest(_error_message(piece))
+                *complete, rest = (rest + piece).split(b"\n")
+                for line in complete:
                     yield line + b"\n"
                 if len(rest) > HEAD_BYTES_MAX:
                     raise PeerMisbehaved("a line of the engine's events is too long")
 
     @contextlib.asynccontextmanager
-    async def _asked(
+    async def _open_request(
         self, method: str, uri: str, headers: Mapping[str, str], body: bytes = b""
     ) -> AsyncGenerator[tuple[h11.Response, AsyncGenerator[bytes, None]], None]:
         reader, writer = await self._connect()
         parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
-        own = [("Host", "docker"), ("Connection", "close"), *headers.items()]
+        all_headers = [("Host", "docker"), ("Connection", "close"), *headers.items()]
         if body:
-            own += [("Content-Type", "application/json"), ("Content-Length", str(len(body)))]
+            all_headers += [
+                ("Content-Type", "application/json"),
+                ("Content-Length", str(len(body))),
+            ]
         try:
-            writer.write(parser.send(h11.Request(method=method, target=uri, headers=own)) or b"")
+            writer.write(
+                parser.send(h11.Request(method=method, target=uri, headers=all_headers)) or b""
+            )
             if body:
                 writer.write(parser.send(h11.Data(body)) or b"")
             writer.write(parser.send(h11.EndOfMessage()) or b"")
-            while not isinstance(event := await _next(parser, reader), h11.Response):
+            while not isinstance(event := await _next_event(parser, reader), h11.Response):
                 pass
-            async with contextlib.aclosing(_pieces(parser, reader)) as pieces:
+            async with contextlib.aclosing(_body_chunks(parser, reader)) as pieces:
                 yield event, pieces
         except h11.ProtocolError as error:
             raise PeerMisbehaved(
@@ -216,36 +227,36 @@ class Engine:
             writer.close()
 
 
-def _message(body: bytes) -> str:
-    """Return why the engine refuses."""
+def _error_message(body: bytes) -> str:
+    """Return the message of an engine's error response."""
     try:
         return str(json.loads(body)["message"])
     except (ValueError, KeyError, TypeError):
         return body.decode(errors="replace")[:1000]
 
 
-async def _next(parser: h11.Connection, reader: asyncio.StreamReader) -> object:
+async def _next_event(parser: h11.Connection, reader: asyncio.StreamReader) -> object:
     while (event := parser.next_event()) is h11.NEED_DATA:
         parser.receive_data(await reader.read(PIECE_BYTES))
     return event
 
 
-async def _pieces(
+async def _body_chunks(
     parser: h11.Connection, reader: asyncio.StreamReader
 ) -> AsyncGenerator[bytes, None]:
-    while isinstance(event := await _next(parser, reader), h11.Data):
+    while isinstance(event := await _next_event(parser, reader), h11.Data):
         yield bytes(event.data)
 
 
-async def _send(
+async def _forward_request(
     request: Incoming,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
     is_tunnel: asyncio.Event,
 ) -> None:
-    """Send a request to the engine, and what follows it if that belongs to the same exchange.
+    """Forward a request to the engine, then the client's further bytes if it becomes a tunnel.
 
-    That the client closes its side is passed on, too: the engine then gives up what it does.
+    A client's half-close is forwarded too, so that the engine cancels the operation.
     """
     data = request.take()
     while True:

@@ -1,4 +1,4 @@
-"""Streams the events of the cluster and of this machine's engine as one."""
+"""Serves `/events` by merging the cluster's events with those of the local engine."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ from dray.views import WatchKind
 
 __all__ = ["Events"]
 
-_AHEAD: Final = 100  # events that wait for a slow reader
-_AGAIN_S: Final = 10.0  # from a failure of the cluster's events to the next try
+_QUEUE_SIZE: Final = 100  # events that wait for a slow reader
+_RETRY_INTERVAL_S: Final = 10.0  # after the cluster's event stream fails
 _Queue: TypeAlias = asyncio.Queue[bytes | None]
 
 
 @dataclass(frozen=True, slots=True)
-class _Period:
-    """Which events are wanted, by Unix time; None: new ones only, and without an end."""
+class _TimeRange:
+    """The `since` and `until` of a request; None means new events only, or no end."""
 
     since_s: float | None
     until_s: float | None
@@ -47,12 +47,12 @@ class _Period:
 
 
 @dataclass(slots=True)
-class _Told:
-    """How far the cluster's events were read.
+class _Cursor:
+    """The position in the cluster's event stream.
 
     Attributes:
-        is_new: All that were there at first have been: those that come are new.
-        last: Number of the newest.
+        is_new: The initial backlog has been read, so further events are new.
+        last: The highest sequence number seen.
     """
 
     is_new: bool = False
@@ -60,41 +60,42 @@ class _Told:
 
 
 class Events:
-    """The call for events."""
+    """The handler of `/events`."""
 
     def __init__(self, cluster: Cluster, engine: Engine, clock: Clock) -> None:
-        """Read from both."""
+        """Use the cluster and the engine as event sources."""
         self._cluster = cluster
         self._engine = engine
         self._clock = clock
 
     async def stream(self, target: Target) -> Answer:
-        """Stream events; those of the machine alone are the engine's to tell."""
+        """Stream events; return None to let the engine serve a request for local events only."""
         filters = parse_filters(target.value("filters"))
         if not is_swarm_wanted(filters):
             return None
-        period = _Period(target.unix_s("since"), target.unix_s("until"))
+        period = _TimeRange(target.unix_s("since"), target.unix_s("until"))
         kind = "jsonl" if target.version >= (1, 52) else "json"
-        return Stream(self._pieces(target.uri, filters, period), f"application/{kind}")
+        return Stream(self._merge_events(target.uri, filters, period), f"application/{kind}")
 
-    async def _pieces(
-        self, uri: str, filters: Filters, period: _Period
+    async def _merge_events(
+        self, uri: str, filters: Filters, period: _TimeRange
     ) -> AsyncGenerator[bytes, None]:
-        """Yield events of both as they come; without an end, as long as the engine's go on.
+        """Yield events from both sources as they arrive.
 
-        Those of the cluster alone go on until it fails.
+        Without `until`, the stream lasts as long as the engine's, or the cluster's if that is the
+        only source.
         """
-        queue: _Queue = asyncio.Queue(_AHEAD)
+        queue: _Queue = asyncio.Queue(_QUEUE_SIZE)
         sources = []
         if is_engine_wanted(filters):
             with contextlib.suppress(DrayError):  # without an engine the cluster's events go on
                 await self._engine.ask("GET", "/_ping")
-                sources.append(self._of_engine(uri, queue))
+                sources.append(self._pump_engine_events(uri, queue))
         if sources and period.until_s is None:
-            sources.append(self._of_cluster_again(filters, period, queue))
+            sources.append(self._pump_cluster_events_forever(filters, period, queue))
         else:
-            sources.append(self._of_cluster(filters, period, queue, _Told()))
-        running = [asyncio.create_task(_run(source, queue)) for source in sources]
+            sources.append(self._pump_cluster_events(filters, period, queue, _Cursor()))
+        running = [asyncio.create_task(_run_source(source, queue)) for source in sources]
         try:
             for _ in range(len(running) if period.until_s else 1):
                 while (data := await queue.get()) is not None:
@@ -104,21 +105,23 @@ class Events:
                 task.cancel()
             await asyncio.wait(running)
 
-    async def _of_engine(self, uri: str, queue: _Queue) -> None:
+    async def _pump_engine_events(self, uri: str, queue: _Queue) -> None:
         async with contextlib.aclosing(self._engine.lines(uri)) as lines:
             async for line in lines:
                 await queue.put(line)
 
-    async def _of_cluster_again(self, filters: Filters, period: _Period, queue: _Queue) -> None:
-        """Put the cluster's events into the queue, whenever it tells them; never returns."""
-        told = _Told()
+    async def _pump_cluster_events_forever(
+        self, filters: Filters, period: _TimeRange, queue: _Queue
+    ) -> None:
+        """Queue the cluster's events, retrying after failures; never returns."""
+        cursor = _Cursor()
         while True:
             with contextlib.suppress(DrayError):
-                await self._of_cluster(filters, period, queue, told)
-            await self._clock.sleep(_AGAIN_S)
+                await self._pump_cluster_events(filters, period, queue, cursor)
+            await self._clock.sleep(_RETRY_INTERVAL_S)
 
-    async def _of_cluster(
-        self, filters: Filters, period: _Period, queue: _Queue, told: _Told
+    async def _pump_cluster_events(
+        self, filters: Filters, period: _TimeRange, queue: _Queue, cursor: _Cursor
     ) -> None:
         """Put the cluster's events into the queue until the period is over."""
         left_s = None
@@ -130,21 +133,23 @@ class Events:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(left_s or None):
                     async for reply in client.watch([WatchKind.EVENT], is_patient=True):
-                        for event in [each.event for each in reply.changes if each.event]:
-                            is_told = event.sequence <= told.last  # after a break all come again
-                            told.last = max(told.last, event.sequence)
-                            if is_told or not period.has(event, is_new=told.is_new):
+                        for event in [change.event for change in reply.changes if change.event]:
+                            is_duplicate = (
+                                event.sequence <= cursor.last
+                            )  # after a break all come again
+                            cursor.last = max(cursor.last, event.sequence)
+                            if is_duplicate or not period.has(event, is_new=cursor.is_new):
                                 continue
                             message = event_message(event, ids)
                             if message is not None and is_wanted(message, filters):
                                 await queue.put(json.dumps(message).encode() + b"\n")
-                        told.is_new |= reply.is_complete
-                        if told.is_new and left_s == 0:
+                        cursor.is_new |= reply.is_complete
+                        if cursor.is_new and left_s == 0:
                             return
 
 
-async def _run(source: Coroutine[Any, Any, None], queue: _Queue) -> None:
-    """Run a source; when it breaks the stream ends, and who reads it asks again."""
+async def _run_source(source: Coroutine[Any, Any, None], queue: _Queue) -> None:
+    """Run a source and queue an end marker; if the stream ends early, the client reconnects."""
     with contextlib.suppress(DrayError):
         await source
     await queue.put(None)

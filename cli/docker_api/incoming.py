@@ -1,4 +1,4 @@
-"""Reads a request of Docker's API: what it asks for, and the very bytes that it came in."""
+"""Parses a Docker API request and keeps its raw bytes, so that it can be proxied unchanged."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from dray.errors import InvalidRequest
 
 __all__ = ["HEAD_BYTES_MAX", "PIECE_BYTES", "Incoming"]
 
-PIECE_BYTES: Final = 65_536  # read at once, so that a slow reader holds up the sender
+PIECE_BYTES: Final = 65_536  # per read, so that a slow reader applies backpressure
 HEAD_BYTES_MAX: Final = 1_048_576  # as the engine's; `docker build` sends all credentials in it
 _BODY_BYTES_MAX: Final = 16_777_216  # of a request that the cluster answers
 
 
 class Incoming:
-    """One request of a client.
+    """One HTTP request from a client.
 
     Attributes:
-        parser: The state of the exchange, with which an answer is framed.
+        parser: The connection's HTTP state, which also frames the response.
         method: "GET" …
-        uri: Path and query, as they were sent.
+        uri: The path and query as sent.
         headers: By lower-case name.
-        is_whole: Whether its end has come.
-        behind: Bytes that came behind its end: the next request, or of a hijacked connection.
+        is_whole: Whether the request has been received completely.
+        behind: Bytes after its end: the next request, or data of a hijacked connection.
     """
 
     def __init__(self) -> None:
@@ -39,21 +39,21 @@ class Incoming:
 
     @classmethod
     async def read(cls, reader: asyncio.StreamReader, begun: bytes) -> Self | None:
-        """Return the next request, as far as it has come; None: the client has none.
+        """Read the next request at least up to its headers; None if the client has closed.
 
         Args:
             reader: The client.
-            begun: What came of it already.
+            begun: Bytes of the request that were already read.
 
         Raises:
-            h11.RemoteProtocolError: It is no HTTP/1.1.
+            h11.RemoteProtocolError: It is not valid HTTP/1.1.
         """
-        found = cls()
+        incoming = cls()
         data = begun or await reader.read(PIECE_BYTES)
         while data:
-            found.feed(data)
-            if found.method:
-                return found
+            incoming.feed(data)
+            if incoming.method:
+                return incoming
             data = await reader.read(PIECE_BYTES)
         return None
 
@@ -83,12 +83,12 @@ class Incoming:
         self._unsent += data[: len(data) - len(self.behind)]
 
     def change_uri(self, uri: str) -> None:
-        """Have it passed on with another path and query; before anything is taken."""
+        """Rewrite the path and query for proxying; call this before `take`."""
         self._unsent = self._unsent.replace(self.uri.encode(), uri.encode(), 1)
         self.uri = uri
 
     def take(self) -> bytes:
-        """Return the bytes of the request that came and were not taken yet; forget its body."""
+        """Return the raw bytes that are not forwarded yet, and discard the buffered body."""
         data = bytes(self._unsent)
         self._unsent.clear()
         self._body.clear()

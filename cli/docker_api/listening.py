@@ -1,4 +1,4 @@
-"""Opens the socket that Docker's API is served on."""
+"""Opens or inherits the Unix socket on which Docker's API is served."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["inherited", "listening"]
 
 @contextlib.contextmanager
 def listening(path: Path) -> Iterator[socket.socket]:
-    """Listen on a socket that only its owner can open; its file goes with the block.
+    """Listen on an owner-only socket, and remove its file when the block exits.
 
     Raises:
         FailedPrecondition: The path is taken, or cannot be made.
@@ -23,13 +23,13 @@ def listening(path: Path) -> Iterator[socket.socket]:
     with socket.socket(socket.AF_UNIX) as listener:
         try:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            _remove_left_over(path)
-            before = os.umask(0o177)
+            _remove_stale_socket(path)
+            old_umask = os.umask(0o177)
             try:
                 listener.bind(str(path))
                 listener.listen()
             finally:
-                os.umask(before)
+                os.umask(old_umask)
         except OSError as error:
             reason = error.strerror or str(error)
             raise FailedPrecondition(
@@ -56,10 +56,10 @@ def inherited(numbers: Sequence[int]) -> list[socket.socket]:
         ) from error
 
 
-def _remove_left_over(path: Path) -> None:
+def _remove_stale_socket(path: Path) -> None:
     """Remove the socket of a server that was killed."""
     if not path.is_socket():
-        return  # a file of somebody else stays: to bind fails
+        return  # never remove another kind of file; bind will fail
     with socket.socket(socket.AF_UNIX) as probe:
         try:
             probe.connect(str(path))

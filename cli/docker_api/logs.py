@@ -1,4 +1,4 @@
-"""Streams what services and tasks write."""
+"""Serves the Docker API's log endpoints for services and tasks."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from dray.views import LogLine, LogPositions, LogQuery, Service
 
 __all__ = ["Logs"]
 
-_AGAIN_S: Final = 1.0  # after a scheduler was lost
+_RETRY_INTERVAL_S: Final = 1.0  # after a scheduler was lost
 _TAIL_MAX: Final = 100_000
 
 
 class Logs:
-    """The calls for logs."""
+    """The handlers of the log endpoints."""
 
     def __init__(self, cluster: Cluster, reads: Reads, clock: Clock) -> None:
         """Read from the cluster; `reads` finds what is named."""
@@ -38,7 +38,9 @@ class Logs:
         """Stream the lines of a service."""
         async with self._cluster.client() as client:
             service = await self._reads.find_service(client, target.name)
-        return self._stream(target, _query(target, service), _Lines(_format(target, service)))
+        return self._stream(
+            target, _parse_query(target, service), _LineEncoder(_parse_format(target, service))
+        )
 
     async def of_task(self, target: Target) -> Answer:
         """Stream the lines of one task."""
@@ -46,15 +48,19 @@ class Logs:
             task, service = await self._reads.find_task(client, target.name)
         report = task.observed
         has_ended = report is not None and report.state in TERMINAL_ATTEMPT_STATES
-        query = _query(target, service, (task.slot.slot,), has_ended=has_ended)
-        return self._stream(target, query, _Lines(_format(target, service), task.task_id))
+        query = _parse_query(target, service, (task.slot.slot,), has_ended=has_ended)
+        return self._stream(
+            target, query, _LineEncoder(_parse_format(target, service), task.task_id)
+        )
 
-    def _stream(self, target: Target, query: LogQuery, lines: _Lines) -> Stream:
+    def _stream(self, target: Target, query: LogQuery, lines: _LineEncoder) -> Stream:
         kind = "multiplexed" if target.version >= (1, 42) and not lines.how.is_raw else "raw"
-        return Stream(self._pieces(query, lines), f"application/vnd.docker.{kind}-stream")
+        return Stream(self._stream_frames(query, lines), f"application/vnd.docker.{kind}-stream")
 
-    async def _pieces(self, query: LogQuery, lines: _Lines) -> AsyncGenerator[bytes, None]:
-        """Yield lines; who follows waits for a cluster that was there."""
+    async def _stream_frames(
+        self, query: LogQuery, lines: _LineEncoder
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield encoded lines; when following, retry while the cluster is unavailable."""
         began_s, positions, rest = self._clock.unix_s(), LogPositions(), query
         has_begun = False
         missing: list[str] = []
@@ -70,7 +76,9 @@ class Logs:
                         if data := await lines.written(client, query, reply.lines):
                             yield data
                         if not query.follow:  # else they come later
-                            missing += [each.message for each in reply.notices if each.node_id]
+                            missing += [
+                                notice.message for notice in reply.notices if notice.node_id
+                            ]
                 break
             except DrayError as error:
                 if not query.follow or not (error.retryable or isinstance(error, Unavailable)):
@@ -78,61 +86,61 @@ class Logs:
                     break
             if has_begun or query.tail == 0:  # else the last lines are still to come
                 rest = positions.rest_of(query, began_s)
-            await self._clock.sleep(_AGAIN_S)
+            await self._clock.sleep(_RETRY_INTERVAL_S)
         if missing and not lines.how.is_raw:
             yield frame(SYSTEM_ERROR, "\n".join(missing).encode())
 
 
-class _Lines:
-    """Writes the lines of one service.
+class _LineEncoder:
+    """Encodes the log lines of one service.
 
     Attributes:
-        how: How they are written.
+        how: The request's format options.
     """
 
     def __init__(self, how: LogFormat, only: TaskId | None = None) -> None:
-        """Write them as `how` says; with `only` those of one task."""
+        """Encode lines in the format `how`; with `only`, just those of one task."""
         self.how = how
         self._only = only
         self._nodes: dict[TaskId, str] = {}
 
     async def written(self, client: Client, query: LogQuery, lines: Iterable[LogLine]) -> bytes:
         """Return lines of the query as bytes."""
-        wanted = [each for each in lines if self._only in (None, each.task_id)]
-        if self.how.has_details and any(each.task_id not in self._nodes for each in wanted):
+        wanted = [line for line in lines if self._only in (None, line.task_id)]
+        if self.how.has_details and any(line.task_id not in self._nodes for line in wanted):
             listed = await client.list_tasks(query.project, query.services, with_ended=True)
-            self._nodes = dict.fromkeys((each.task_id for each in wanted), "")
+            self._nodes = dict.fromkeys((line.task_id for line in wanted), "")
             self._nodes |= {
                 task.task_id: task.node_id or "" for task in listed.tasks if task.task_id
             }
         service = service_id(query.project, query.services[0])
         return b"".join(
-            log_line(each, self.how, self._nodes.get(each.task_id, ""), service) for each in wanted
+            log_line(line, self.how, self._nodes.get(line.task_id, ""), service) for line in wanted
         )
 
 
-def _format(target: Target, service: Service) -> LogFormat:
-    """Return how lines are asked for.
+def _parse_format(target: Target, service: Service) -> LogFormat:
+    """Return the request's format options.
 
     Raises:
-        InvalidRequest: None are.
+        InvalidRequest: Neither stdout nor stderr is requested.
     """
-    found = LogFormat(
+    log_format = LogFormat(
         target.is_set("stdout"),
         target.is_set("stderr"),
         target.is_set("timestamps"),
         target.is_set("details"),
         service.record.spec.task.container.tty,
     )
-    if not (found.stdout or found.stderr):
+    if not (log_format.stdout or log_format.stderr):
         raise InvalidRequest("must specify at least one of 'stdout' or 'stderr'")
-    return found
+    return log_format
 
 
-def _query(
+def _parse_query(
     target: Target, service: Service, slots: tuple[int, ...] = (), *, has_ended: bool = False
 ) -> LogQuery:
-    """Return which lines are asked for."""
+    """Build the log query from the request's parameters."""
     tail = target.value("tail")
     is_number = tail.isdecimal() and len(tail) < 10  # all other words mean all, as for Docker
     return LogQuery(

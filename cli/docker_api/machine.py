@@ -1,10 +1,10 @@
-"""Serves Docker's API to a whole machine: each task, and root, with the access that is theirs.
+"""Serves Docker's API on a node's sockets, with each caller's own permissions.
 
-    root of the machine   its login, as for any `dray` that it types
-    a task                whoever applied it; the scheduler decides what it may do
+    root on the host      root's `dray login`, as for any command that root runs
+    a task                the user who deployed it; the scheduler authorizes each call
 
-Without a login the machine's own certificate is shown: the scheduler then says what is missing, and
-a cluster without certificates lets everybody in.
+Without a login the node's certificate is presented: the scheduler then reports what is missing, and
+a cluster without certificates admits everybody.
 """
 
 from __future__ import annotations
@@ -31,25 +31,25 @@ from dray.names import TaskId
 
 __all__ = ["IDLE_S", "Machine", "MachineApi"]
 
-IDLE_S: Final = 300.0  # without a connection; then the memory is given back
-_LOOK_EVERY_S: Final = 5.0
-_APIS_MAX: Final = 100  # of tasks whose connections have ended
+IDLE_S: Final = 300.0  # without a connection; the server then exits to free its memory
+_POLL_INTERVAL_S: Final = 5.0
+_APIS_MAX: Final = 100  # cached per caller; beyond this, idle ones are evicted
 
 
 class Machine:
-    """This machine as a node of its cluster."""
+    """The local node's settings for connecting to its cluster."""
 
     def __init__(self, context: Context, found: Any) -> None:
-        """Take what the node daemon's settings say of the cluster.
+        """Take the cluster's addresses and certificates from the node daemon's settings.
 
         Args:
-            context: Of the command; root's.
+            context: The command's context, which is root's.
             found: The daemon's settings.
         """
         self._disk: Any = load_part("dray.node.agent.disk.data_folder", "node").Disk(found.data_dir)
         files = found.tls_files
         self._context = context
-        self._own = replace(
+        self._node_settings = replace(
             context.settings,
             hosts=tuple(found.scheduler),
             insecure=found.insecure,
@@ -62,34 +62,39 @@ class Machine:
         self.engine = Path(found.docker_host.removeprefix("unix://"))
 
     def access(self, task: TaskId | None) -> Context:
-        """Return what calls are made with; blocks.
+        """Return the connection settings for a task, or for root if `task` is None. Blocks.
 
         Raises:
             UsageError: Root's settings are wrong.
             DrayError: What the node daemon knows of the cluster cannot be read.
         """
         if task is None:  # somebody may have logged in since the last call
-            own = CliSettings.load({}, dict(self._context.settings.environment))
-            if own.context or own.problem or own.tls_cert or own.hosts != DEFAULT_HOSTS:
-                return replace(self._context, settings=own)
+            root_settings = CliSettings.load({}, dict(self._context.settings.environment))
+            if (
+                root_settings.context
+                or root_settings.problem
+                or root_settings.tls_cert
+                or root_settings.hosts != DEFAULT_HOSTS
+            ):
+                return replace(self._context, settings=root_settings)
         config = self._disk.read_config()  # schedulers come and go
         known = config.schedulers if config else ()
-        hosts = tuple(dict.fromkeys((*self._own.hosts, *known)))
-        return replace(self._context, settings=replace(self._own, hosts=hosts))
+        hosts = tuple(dict.fromkeys((*self._node_settings.hosts, *known)))
+        return replace(self._context, settings=replace(self._node_settings, hosts=hosts))
 
 
 class MachineApi:
-    """The API on the sockets of one machine."""
+    """The Docker API server on the sockets of one node."""
 
     def __init__(
         self, access: Callable[[TaskId | None], Context], engine: Engine, clock: Clock
     ) -> None:
-        """Serve nobody yet.
+        """Create the server without starting it.
 
         Args:
-            access: Returns what calls for a task, or for the machine's root, are made with; blocks.
-            engine: The machine's.
-            clock: Measures the time.
+            access: Returns the connection settings for a task or for the host's root; blocks.
+            engine: The local engine.
+            clock: The time source.
         """
         self._access = access
         self._engine = engine
@@ -97,22 +102,22 @@ class MachineApi:
         self._peers = Peers(engine)
         self._apis: dict[object, tuple[Cluster, DockerApi]] = {}
         self._connections = 0
-        self._busy_s = clock.monotonic_s()
+        self._last_active_s = clock.monotonic_s()
 
     async def serve(self, listeners: Sequence[socket.socket]) -> None:
-        """Serve until nobody has been connected for `IDLE_S`.
+        """Serve until there has been no connection for `IDLE_S`.
 
         Args:
-            listeners: The first carries out everything, all others only answer questions. They
-                stay open elsewhere, so that who connects later is heard.
+            listeners: The first is read-write, the others are read-only. Another process keeps them
+                open, so that later connections are still accepted.
         """
         servers = [
-            await _server(partial(self._take, is_read_only=number > 0), listener)
+            await _start_server(partial(self._serve_connection, is_read_only=number > 0), listener)
             for number, listener in enumerate(listeners)
         ]
         try:
-            while self._connections or self._clock.monotonic_s() - self._busy_s < IDLE_S:
-                await self._clock.sleep(_LOOK_EVERY_S)
+            while self._connections or self._clock.monotonic_s() - self._last_active_s < IDLE_S:
+                await self._clock.sleep(_POLL_INTERVAL_S)
         finally:
             for server in servers:
                 server.close()
@@ -120,29 +125,31 @@ class MachineApi:
                 await api.end()
                 await cluster.close()
 
-    async def _take(
+    async def _serve_connection(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, is_read_only: bool
     ) -> None:
-        """Serve one connection as who has opened it."""
+        """Serve one connection with the permissions of the peer that opened it."""
         self._connections += 1
         try:
             try:
-                api = await self._api_of(writer.get_extra_info("socket"), is_read_only=is_read_only)
+                api = await self._api_for_peer(
+                    writer.get_extra_info("socket"), is_read_only=is_read_only
+                )
             except DrayError as error:
                 await refuse(reader, writer, error)
                 return
             await api.take(reader, writer)
         finally:
             self._connections -= 1
-            self._busy_s = self._clock.monotonic_s()
+            self._last_active_s = self._clock.monotonic_s()
 
-    async def _api_of(self, connection: socket.socket, *, is_read_only: bool) -> DockerApi:
+    async def _api_for_peer(self, connection: socket.socket, *, is_read_only: bool) -> DockerApi:
         task = await self._peers.task_of(connection)
         context = await asyncio.to_thread(self._access, task)
         settings = context.settings
         key = (task, is_read_only, settings.hosts, settings.tls_cert, settings.insecure)
         if key not in self._apis:
-            await self._forget()
+            await self._evict_idle()
             cluster = Cluster(
                 context, self._clock, for_task=task, renewed=lambda *_: self._access(task)
             )
@@ -150,15 +157,15 @@ class MachineApi:
             self._apis[key] = cluster, api
         return self._apis[key][1]
 
-    async def _forget(self) -> None:
-        """Give up what nobody uses any more, once there is much of it."""
+    async def _evict_idle(self) -> None:
+        """Close idle per-caller APIs once the cache is full."""
         if len(self._apis) >= _APIS_MAX:
             idle = [key for key, (_, api) in self._apis.items() if api.is_idle]
             for cluster, _ in [self._apis.pop(key) for key in idle]:
                 await cluster.close()
 
 
-async def _server(take: Callable[..., Any], listener: socket.socket) -> asyncio.Server:
+async def _start_server(take: Callable[..., Any], listener: socket.socket) -> asyncio.Server:
     """Serve on a socket whose file stays when this process ends."""
     if sys.version_info >= (3, 13):
         return await asyncio.start_unix_server(take, sock=listener, cleanup_socket=False)

@@ -1,4 +1,4 @@
-"""Finds out who is at the other end of a connection: a task of the cluster, or the machine."""
+"""Identifies the peer of a Unix socket connection: a cluster task, or a process on the host."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from dray.names import TaskId, is_id
 
 __all__ = ["Peers", "containers_in"]
 
-_CONTAINER: Final = re.compile(r"[0-9a-f]{64}")
+_CONTAINER_ID: Final = re.compile(r"[0-9a-f]{64}")
 _TASK_LABEL: Final = "dray.task-id"
-_CREDENTIALS: Final = struct.Struct("3i")  # Linux' `ucred`: process, user, group
-_KNOWN_MAX: Final = 1_000
+_UCRED: Final = struct.Struct("3i")  # Linux' `ucred`: process, user, group
+_CACHE_SIZE_MAX: Final = 1_000
 
 
 def containers_in(groups: str) -> list[str]:
@@ -29,20 +29,20 @@ def containers_in(groups: str) -> list[str]:
     Args:
         groups: Its `/proc/…/cgroup`.
     """
-    return list(dict.fromkeys(reversed(_CONTAINER.findall(groups))))
+    return list(dict.fromkeys(reversed(_CONTAINER_ID.findall(groups))))
 
 
 class Peers:
-    """The programs of a machine that connect to a socket.
+    """Maps socket connections to tasks.
 
-    The kernel says which process has connected, and in which control group that is: a container's
-    has its id in its path. An engine does not know the containers of another one.
+    The kernel reports the peer's process id and cgroup, and a container's cgroup path contains its
+    id. Containers of another engine are unknown to this one.
     """
 
     def __init__(self, engine: Engine) -> None:
-        """Ask the engine which task a container is of."""
+        """Use `engine` to look up the task of a container."""
         self._engine = engine
-        self._known: dict[str, str] = {}
+        self._task_by_container: dict[str, str] = {}
 
     async def task_of(self, connection: socket.socket) -> TaskId | None:
         """Return the task that has connected; None: somebody else on the machine.
@@ -51,8 +51,8 @@ class Peers:
             PermissionDenied: The process has gone, so nobody knows whose it was.
             Unavailable: The engine does not answer.
         """
-        told = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        process_id = _CREDENTIALS.unpack(told)[0]
+        credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
+        process_id = _UCRED.unpack(credentials)[0]
         try:
             groups = await asyncio.to_thread(Path(f"/proc/{process_id}/cgroup").read_text)
         except OSError as error:
@@ -64,13 +64,13 @@ class Peers:
 
     async def _task_in(self, container: str) -> str:
         """Return the task of a container; empty: it has none, or is another engine's."""
-        if container not in self._known:
+        if container not in self._task_by_container:
             reply = await self._engine.ask("GET", f"/containers/{container}/json")
             labels = {} if reply.status >= 400 else reply.json()["Config"].get("Labels") or {}
             if reply.status >= 400 and reply.status != 404:
                 raise DrayError(f"the Docker Engine does not tell whose container {container} is")
-            if len(self._known) >= _KNOWN_MAX:
-                self._known.clear()
+            if len(self._task_by_container) >= _CACHE_SIZE_MAX:
+                self._task_by_container.clear()
             task = labels.get(_TASK_LABEL, "")
-            self._known[container] = task if is_id(task) else ""
-        return self._known[container]
+            self._task_by_container[container] = task if is_id(task) else ""
+        return self._task_by_container[container]

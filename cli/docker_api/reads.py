@@ -1,4 +1,4 @@
-"""Answers the calls that read the cluster."""
+"""Handles the Docker API endpoints that read cluster state."""
 
 from __future__ import annotations
 
@@ -34,45 +34,47 @@ from dray.views import Node, Service, Task
 
 __all__ = ["Reads"]
 
-_OWN_LISTS_MAX: Final = 8  # services whose tasks are listed one by one; more: all tasks at once
-_NODES_S: Final = 1.0  # Traefik asks for the node of each task, one after the other
-_NETWORKS_S: Final = 5.0  # programs of this machine alone wait for the cluster no longer
+_PER_SERVICE_QUERIES_MAX: Final = (
+    8  # services whose tasks are listed one by one; more: all tasks at once
+)
+_NODE_CACHE_TTL_S: Final = 1.0  # Traefik asks for the node of each task, one after the other
+_NETWORKS_TIMEOUT_S: Final = 5.0  # purely local clients wait no longer for the cluster
 _PING_HEADERS: Final = ("api-version", "builder-version", "docker-experimental", "ostype", "server")
 
 
 class Reads:
-    """The calls that change nothing."""
+    """The handlers of the read-only endpoints."""
 
     def __init__(self, cluster: Cluster, engine: Engine, clock: Clock) -> None:
-        """Answer from both."""
+        """Serve from the cluster and the local engine."""
         self._cluster = cluster
         self._engine = engine
         self._clock = clock
-        self._known_nodes: tuple[float, list[Entry]] = (-_NODES_S, [])
-        self._here = ""  # the node that `/info` has said to be this machine
+        self._node_cache: tuple[float, list[Entry]] = (-_NODE_CACHE_TTL_S, [])
+        self._local_node_name = ""  # set by `/info`
 
-    # --- what it is ---
+    # --- system ---
 
     async def ping(self, _: Target) -> Answer:
-        """Say which versions are spoken, and that this is a manager of a Swarm."""
+        """Report the API version, and present this host as a Swarm manager."""
         try:
-            told = (await self._engine.ask("GET", "/_ping")).headers
+            engine_headers = (await self._engine.ask("GET", "/_ping")).headers
         except Unavailable:
-            told = {"api-version": cluster_info.API_VERSION, "ostype": "linux"}
-        headers = {name: told[name] for name in _PING_HEADERS if name in told}
+            engine_headers = {"api-version": cluster_info.API_VERSION, "ostype": "linux"}
+        headers = {name: engine_headers[name] for name in _PING_HEADERS if name in engine_headers}
         headers |= {"Content-Type": "text/plain; charset=utf-8", "Swarm": "active/manager"}
         return Reply(b"OK", headers=headers | {"Cache-Control": "no-cache"})
 
     async def version(self, _: Target) -> Answer:
         """Return the engine's versions, and dray's."""
         try:
-            told = (await self._engine.ask("GET", "/version")).json()
+            version = (await self._engine.ask("GET", "/version")).json()
         except Unavailable:
-            told = cluster_info.NO_ENGINE
-        return json_reply(cluster_info.version_beside(told))
+            version = cluster_info.NO_ENGINE
+        return json_reply(cluster_info.version_beside(version))
 
     async def info(self, target: Target) -> Answer:
-        """Return what the engine says of this machine, with the cluster in the place of a Swarm."""
+        """Return the engine's `/info`, with the cluster in its `Swarm` section."""
         try:
             reply = await self._engine.ask("GET", target.uri)
         except Unavailable as error:
@@ -83,8 +85,8 @@ class Reads:
             about = reply.json()
         try:
             # The engine's machine is the node of its name, if it is one.
-            self._here = dns_label(about.get("Name", "").partition(".")[0])
-            swarm = await self._swarm(self._here)
+            self._local_node_name = dns_label(about.get("Name", "").partition(".")[0])
+            swarm = await self._swarm(self._local_node_name)
         except DrayError as error:
             swarm = cluster_info.unreachable_info(str(error))
         return json_reply(about | {"Swarm": swarm})
@@ -105,32 +107,32 @@ class Reads:
 
     async def nodes(self, target: Target) -> Answer:
         """List nodes."""
-        return _listed("node", await self._nodes(), target)
+        return _list_response("node", await self._nodes(), target)
 
     async def node(self, target: Target) -> Answer:
-        """Return one node, as it was a moment ago at most."""
-        read_s, entries = self._known_nodes
-        if self._clock.monotonic_s() - read_s >= _NODES_S:
+        """Return one node, from a cache that is at most `_NODE_CACHE_TTL_S` old."""
+        read_s, entries = self._node_cache
+        if self._clock.monotonic_s() - read_s >= _NODE_CACHE_TTL_S:
             entries = await self._nodes()
         entry = find("node", entries, target.name)
-        # `/info` says on every machine that it takes a manager's calls. Programs such as
-        # Portainer's agent then read the manager's status of its node, and crash without one.
-        status: Json = {"ManagerStatus": {}} if entry.name == self._here else {}
+        # `/info` presents every node as a manager. Clients such as Portainer's agent then read the
+        # node's `ManagerStatus`, and crash if it is missing.
+        status: Json = {"ManagerStatus": {}} if entry.name == self._local_node_name else {}
         return json_reply(status | entry.json)
 
     def forget_nodes(self) -> None:
-        """Read them again: one has changed."""
-        self._known_nodes = (-_NODES_S, [])
+        """Invalidate the node cache after a change."""
+        self._node_cache = (-_NODE_CACHE_TTL_S, [])
 
     async def _nodes(self) -> list[Entry]:
         async with self._cluster.client() as client:
-            return (await self._listed_nodes(client))[1]
+            return (await self._fetch_nodes(client))[1]
 
-    async def _listed_nodes(self, client: Client) -> tuple[Sequence[Node], list[Entry]]:
+    async def _fetch_nodes(self, client: Client) -> tuple[Sequence[Node], list[Entry]]:
         status, listed = await asyncio.gather(client.get_status(), client.list_nodes())
         managers = cluster_objects.manager_ids(status, listed.nodes)
         entries = cluster_objects.nodes(listed.nodes, managers)
-        self._known_nodes = (self._clock.monotonic_s(), entries)
+        self._node_cache = (self._clock.monotonic_s(), entries)
         return listed.nodes, entries
 
     async def find_node(self, client: Client, term: str) -> tuple[Node, str]:
@@ -139,10 +141,10 @@ class Reads:
         Raises:
             NotFound: There is none.
         """
-        nodes, entries = await self._listed_nodes(client)
-        own = find("node", entries, term)
-        role = own.json["Spec"]["Role"]
-        return next(node for node in nodes if node.record.node_id == own.id), role
+        nodes, entries = await self._fetch_nodes(client)
+        entry = find("node", entries, term)
+        role = entry.json["Spec"]["Role"]
+        return next(node for node in nodes if node.record.node_id == entry.id), role
 
     # --- services ---
 
@@ -155,10 +157,10 @@ class Reads:
             else:
                 listed = await client.list_services()
             entries = await self._entries(client, listed.services, with_status=with_status)
-        return _listed("service", entries, target)
+        return _list_response("service", entries, target)
 
     async def service(self, target: Target) -> Answer:
-        """Return one service, with what was asked of it before."""
+        """Return one service, with its previous spec."""
         async with self._cluster.client() as client:
             service = await self.find_service(client, target.name)
             record = service.record
@@ -169,11 +171,11 @@ class Reads:
         before = revert_target([each for each in kept if each.revision <= record.revision])
         specs = {"Spec": record} | ({} if before is None else {"PreviousSpec": before})
         with_defaults = target.is_set("insertDefaults")
-        told = {
-            name: service_spec(each.spec, names, with_defaults=with_defaults)
-            for name, each in specs.items()
+        api_specs = {
+            name: service_spec(revision.spec, names, with_defaults=with_defaults)
+            for name, revision in specs.items()
         }
-        return json_reply(entry.json | told)
+        return json_reply(entry.json | api_specs)
 
     async def _entries(
         self, client: Client, found: Sequence[Service], *, with_status: bool = False
@@ -188,8 +190,8 @@ class Reads:
         Raises:
             NotFound: There is none.
         """
-        found = {_id_of(each): each for each in (await client.list_services()).services}
-        return found[find("service", _named(found), term).id]
+        by_id = {_id_of(service): service for service in (await client.list_services()).services}
+        return by_id[find("service", _lookup_entries(by_id), term).id]
 
     # --- tasks ---
 
@@ -197,30 +199,34 @@ class Reads:
         """List tasks, and slots that wait for one."""
         filters = dict(parse_filters(target.value("filters")))
         async with self._cluster.client() as client:
-            found = {_id_of(each): each for each in (await client.list_services()).services}
+            by_id = {
+                _id_of(service): service for service in (await client.list_services()).services
+            }
             if terms := filters.get("service"):
-                ids = frozenset(find("service", _named(found), term).id for term in terms)
+                ids = frozenset(find("service", _lookup_entries(by_id), term).id for term in terms)
                 filters["service"] = ids
-                found = {own_id: found[own_id] for own_id in ids}
+                by_id = {api_id: by_id[api_id] for api_id in ids}
             if terms := filters.get("node"):
                 listed = (await client.list_nodes()).nodes
-                nodes = [Entry(each.record.node_id, each.record.name, {}) for each in listed]
+                nodes = [Entry(node.record.node_id, node.record.name, {}) for node in listed]
                 filters["node"] = frozenset(find("node", nodes, term).id for term in terms)
-            is_all = "service" not in filters or len(found) > _OWN_LISTS_MAX
-            tasks = await self._tasks_of(client, [] if is_all else list(found.values()))
-            entries = await self._task_entries(client, found.values(), tasks)
+            is_all = "service" not in filters or len(by_id) > _PER_SERVICE_QUERIES_MAX
+            tasks = await self._fetch_tasks(client, [] if is_all else list(by_id.values()))
+            entries = await self._task_entries(client, by_id.values(), tasks)
         return json_reply([entry.json for entry in select("task", entries, filters)])
 
-    async def _tasks_of(self, client: Client, services: Sequence[Service]) -> list[Task]:
-        """Return the tasks of some services; none named: of all."""
-        found: list[Task] = []
-        for project, names in [(each.record.project, [each.record.spec.name]) for each in services]:
+    async def _fetch_tasks(self, client: Client, services: Sequence[Service]) -> list[Task]:
+        """Return the tasks of the given services, or of all if none is given."""
+        tasks: list[Task] = []
+        for project, names in [
+            (service.record.project, [service.record.spec.name]) for service in services
+        ]:
             listing = partial(client.list_tasks, project, names, with_ended=True)
-            found += (await self._cluster.observed(listing)).tasks
+            tasks += (await self._cluster.observed(listing)).tasks
         if not services:
             listing = partial(client.list_tasks, with_ended=True)
-            found += (await self._cluster.observed(listing)).tasks
-        return self._cluster.remembered(found)
+            tasks += (await self._cluster.observed(listing)).tasks
+        return self._cluster.remembered(tasks)
 
     async def _task_entries(
         self, client: Client, found: Iterable[Service], tasks: Sequence[Task]
@@ -236,9 +242,9 @@ class Reads:
                 continue
             key = (task.slot.service_key, number)
             if key not in contexts:
-                own = await self._cluster.revision(client, service.record, number)
+                revision = await self._cluster.revision(client, service.record, number)
                 contexts[key] = TaskContext.of(
-                    service.record, own, names(service.record.project), cluster
+                    service.record, revision, names(service.record.project), cluster
                 )
             entries.append(task_entry(task, contexts[key]))
         return entries
@@ -257,19 +263,19 @@ class Reads:
             NotFound: There is none.
         """
         if is_id(term):
-            asking = partial(client.get_task, TaskId(term))
-            task = (await self._cluster.observed(asking)).task
+            get_task = partial(client.get_task, TaskId(term))
+            task = (await self._cluster.observed(get_task)).task
             assert task is not None
             service = (await client.get_service(task.slot.project, task.slot.service)).service
             assert service is not None
             return self._cluster.remembered([task])[0], service
         services = (await client.list_services()).services
-        tasks = await self._tasks_of(client, [])
+        tasks = await self._fetch_tasks(client, [])
         entries = await self._task_entries(client, services, tasks)
-        own_id = find("task", entries, term).id
-        task = next(each for each in tasks if task_id(each) == own_id)
+        api_id = find("task", entries, term).id
+        task = next(task for task in tasks if task_id(task) == api_id)
         key = task.slot.service_key
-        return task, next(each for each in services if _key_of(each) == key)
+        return task, next(service for service in services if _key_of(service) == key)
 
     # --- networks, secrets and configs ---
 
@@ -278,15 +284,15 @@ class Reads:
         filters = parse_filters(target.value("filters"))
         if "swarm" not in filters.get("scope", ("swarm",)):
             return None
-        own = select("network", await self._networks(), filters)
-        found = [entry.json for entry in own]
+        entries = select("network", await self._networks(), filters)
+        networks = [entry.json for entry in entries]
         try:
             reply = await self._engine.ask("GET", target.uri)
         except Unavailable:
-            return json_reply(found)
+            return json_reply(networks)
         if reply.status >= 400:
             return Reply(reply.body, reply.status)
-        return json_reply(found + reply.json())
+        return json_reply(networks + reply.json())
 
     async def network(self, target: Target) -> Answer:
         """Return a network of the cluster; another one is the engine's."""
@@ -299,14 +305,14 @@ class Reads:
         return None if scope else await self._network_of_tasks(target)
 
     async def _network_of_tasks(self, target: Target) -> Answer:
-        """Return the engine's network for tasks as one of the cluster; None: it is another one.
+        """Return the engine's task network with scope `swarm`; None for any other network.
 
-        Programs take the address that they tell their peers from a network of that scope.
+        Some programs take the address that they advertise to peers from a network of that scope.
         """
         reply = await self._engine.ask("GET", target.uri)
-        if reply.status >= 400 or (found := reply.json()).get("Name") != DOCKER_NETWORK:
+        if reply.status >= 400 or (network := reply.json()).get("Name") != DOCKER_NETWORK:
             return None
-        return json_reply(found | {"Scope": "swarm"})
+        return json_reply(network | {"Scope": "swarm"})
 
     async def find_network(self, term: str) -> Entry | None:
         """Return a network of the cluster by its id or name; None: it has none."""
@@ -318,24 +324,24 @@ class Reads:
     async def _networks(self) -> list[Entry]:
         """Return the cluster's networks; none while it does not tell: the machine's are told."""
         try:
-            async with asyncio.timeout(_NETWORKS_S), self._cluster.client() as client:
+            async with asyncio.timeout(_NETWORKS_TIMEOUT_S), self._cluster.client() as client:
                 record = await self._cluster.record(client)
                 projects = await self._cluster.projects(client)
-                found = (await client.list_services()).services
-        except (DrayError, TimeoutError):  # away, or who asks may not look at it
+                all_services = (await client.list_services()).services
+        except (DrayError, TimeoutError):  # unreachable, or the caller lacks permission
             return []
-        names = {each.spec.name: ProjectNames.of(each.spec) for each in projects}
+        names = {stored.spec.name: ProjectNames.of(stored.spec) for stored in projects}
         used = {
-            names[each.record.project].network(network.network)
-            for each in found
-            if each.record.project in names
-            for network in each.record.spec.task.networks
+            names[service.record.project].network(network.network)
+            for service in all_services
+            if service.record.project in names
+            for network in service.record.spec.task.networks
         }
         return cluster_objects.networks(projects, record, used)
 
     async def secrets(self, target: Target) -> Answer:
         """List secrets."""
-        return _listed("secret", await self._secrets(), target)
+        return _list_response("secret", await self._secrets(), target)
 
     async def secret(self, target: Target) -> Answer:
         """Return one secret, without its content."""
@@ -349,7 +355,7 @@ class Reads:
         """List configs, without their data."""
         async with self._cluster.client() as client:
             projects = await self._cluster.projects(client)
-        return _listed("config", cluster_objects.configs(projects), target)
+        return _list_response("config", cluster_objects.configs(projects), target)
 
     async def config(self, target: Target) -> Answer:
         """Return one config, with its data for those who may read it."""
@@ -365,10 +371,10 @@ class Reads:
         return json_reply(entry.json | {"Spec": spec})
 
 
-def _listed(kind: str, entries: Iterable[Entry], target: Target) -> Reply:
+def _list_response(kind: str, entries: Iterable[Entry], target: Target) -> Reply:
     """Return the entries that the query's filters let through."""
-    found = select(kind, entries, parse_filters(target.value("filters")))
-    return json_reply([entry.json for entry in found])
+    selected = select(kind, entries, parse_filters(target.value("filters")))
+    return json_reply([entry.json for entry in selected])
 
 
 def _key_of(service: Service) -> ServiceKey:
@@ -379,9 +385,9 @@ def _id_of(service: Service) -> str:
     return service_id(service.record.project, service.record.spec.name)
 
 
-def _named(services: Mapping[str, Service]) -> list[Entry]:
-    """Return services, by id, as what finds them."""
+def _lookup_entries(services: Mapping[str, Service]) -> list[Entry]:
+    """Return entries with only id and name, for `find`."""
     return [
-        Entry(own_id, service_name(each.record.project, each.record.spec.name), {})
-        for own_id, each in services.items()
+        Entry(api_id, service_name(service.record.project, service.record.spec.name), {})
+        for api_id, service in services.items()
     ]

@@ -1,4 +1,4 @@
-"""What the cluster's calls give back to the server."""
+"""Defines the response types that the Docker API handlers return to the server."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _JSON = {"Content-Type": "application/json"}
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """A whole answer: body, HTTP status and headers."""
+    """A complete response: body, HTTP status and headers."""
 
     body: bytes
     status: int = 200
@@ -23,21 +23,21 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Stream:
-    """An answer that goes on: its pieces, each sent at once, and its type."""
+    """A streaming response: its chunks, each sent immediately, and its content type."""
 
     pieces: AsyncGenerator[bytes, None]
     content_type: str
 
 
 Answer: TypeAlias = Reply | Stream | None
-"""None: the engine answers."""
+"""A handler's result; None means that the request is proxied to the engine."""
 
 
 def json_reply(value: Any, status: int = 200) -> Reply:
-    """Return an answer in JSON."""
+    """Return a JSON response."""
     return Reply(json.dumps(value, separators=(",", ":")).encode() + b"\n", status)
 
 
 def error_reply(status: int, message: str) -> Reply:
-    """Return a refusal as Docker's programs read it."""
+    """Return an error response in Docker's format."""
     return json_reply({"message": message}, status)

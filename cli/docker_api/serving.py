@@ -27,9 +27,9 @@ from dray.errors import DrayError, PermissionDenied
 __all__ = ["CONNECTIONS_MAX", "DockerApi", "refuse"]
 
 CONNECTIONS_MAX: Final = 1_000
-_REST_TIMEOUT_S: Final = 10.0  # for a client to notice an answer that came before it had sent all
-_Read: TypeAlias = Callable[[Target], Awaitable[Answer]]
-_Write: TypeAlias = Callable[[Target, bytes, str], Awaitable[Answer]]
+_DRAIN_TIMEOUT_S: Final = 10.0  # for a client to notice an early response while it is still sending
+_ReadHandler: TypeAlias = Callable[[Target], Awaitable[Answer]]
+_WriteHandler: TypeAlias = Callable[[Target, bytes, str], Awaitable[Answer]]
 
 
 class DockerApi:
@@ -38,13 +38,13 @@ class DockerApi:
     def __init__(
         self, cluster: Cluster, engine: Engine, clock: Clock, *, is_read_only: bool = False
     ) -> None:
-        """Answer from both; `is_read_only`: only what asks."""
+        """Serve the cluster and the engine; with `is_read_only`, reject all writes."""
         reads = Reads(cluster, engine, clock)
         logs = Logs(cluster, reads, clock)
         self._engine = engine
         self._is_read_only = is_read_only
         writes = Writes(cluster, reads, clock)
-        self._writes: Mapping[Call, _Write] = {
+        self._writes: Mapping[Call, _WriteHandler] = {
             Call.NODE_UPDATE: writes.update_node,
             Call.NODE_REMOVE: writes.remove_node,
             Call.SERVICE_CREATE: writes.create_service,
@@ -60,7 +60,7 @@ class DockerApi:
             Call.CONFIG_UPDATE: writes.update_config,
             Call.CONFIG_REMOVE: writes.remove_config,
         }
-        self._reads: Mapping[Call, _Read] = {
+        self._reads: Mapping[Call, _ReadHandler] = {
             Call.PING: reads.ping,
             Call.VERSION: reads.version,
             Call.INFO: reads.info,
@@ -81,7 +81,7 @@ class DockerApi:
             Call.CONFIGS: reads.configs,
             Call.CONFIG: reads.config,
         }
-        self._running: set[asyncio.Task[None]] = set()
+        self._connection_tasks: set[asyncio.Task[None]] = set()
 
     async def serve(self, listener: socket.socket) -> None:
         """Serve until cancelled; then all connections end."""
@@ -95,68 +95,70 @@ class DockerApi:
     @property
     def is_idle(self) -> bool:
         """Whether nobody is connected."""
-        return not self._running
+        return not self._connection_tasks
 
     async def end(self) -> None:
         """End all connections."""
-        for task in self._running:
+        for task in self._connection_tasks:
             task.cancel()
-        if self._running:
-            await asyncio.wait(self._running)
+        if self._connection_tasks:
+            await asyncio.wait(self._connection_tasks)
 
     async def take(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve one connection."""
         task = asyncio.current_task()
         assert task is not None
-        self._running.add(task)
+        self._connection_tasks.add(task)
         try:
-            if len(self._running) <= CONNECTIONS_MAX:
+            if len(self._connection_tasks) <= CONNECTIONS_MAX:
                 with contextlib.suppress(OSError):  # the client has gone
-                    await self._exchange(reader, writer)
+                    await self._serve_requests(reader, writer)
         except asyncio.CancelledError:
             return  # the server ends, or the client of a stream has gone
         finally:
-            self._running.discard(task)
+            self._connection_tasks.discard(task)
             writer.close()
 
-    async def _exchange(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answer one request after the other."""
-        behind = b""
+    async def _serve_requests(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        """Serve the requests of a keep-alive connection in turn."""
+        leftover = b""
         while True:
             try:
-                request = await Incoming.read(reader, behind)
+                request = await Incoming.read(reader, leftover)
             except h11.RemoteProtocolError as error:
                 await _refuse_malformed(writer, error)
-                await _read_rest(reader, writer)
+                await _drain_client(reader, writer)
                 return
             if request is None:
                 return
-            if not await self._answered(request, reader, writer):
+            if not await self._serve_request(request, reader, writer):
                 if not request.is_whole:
-                    await _read_rest(reader, writer)
+                    await _drain_client(reader, writer)
                 return
-            behind = request.behind
+            leftover = request.behind
 
-    async def _answered(
+    async def _serve_request(
         self, request: Incoming, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> bool:
         """Answer a request; return whether the connection may have another one."""
         target = target_of(request.method, request.uri)
         try:
-            if self._is_read_only and not _only_asks(request):
+            if self._is_read_only and not _is_read_request(request):
                 raise PermissionDenied("this socket is read-only")
             if target.call is None and not target.instead:
                 request.change_uri(with_task_names(request.uri))
                 return await self._engine.pass_on(request, reader, writer)
             body = await request.body(reader, writer)
-            answer = await self._answer(target, body, request.headers.get("x-registry-auth", ""))
+            answer = await self._dispatch(target, body, request.headers.get("x-registry-auth", ""))
             if answer is None:
                 return await self._engine.pass_on(request, reader, writer)
         except DrayError as error:
-            answer = _refusal(error)
+            answer = _error_response(error)
         return await _respond(answer, request, reader, writer)
 
-    async def _answer(self, target: Target, body: bytes, auth: str) -> Answer:
+    async def _dispatch(self, target: Target, body: bytes, auth: str) -> Answer:
         if target.call is None:
             return error_reply(501, f"not supported by dray: {target.instead}")
         if target.call in self._reads:
@@ -171,31 +173,31 @@ async def refuse(
     try:
         with contextlib.suppress(OSError, h11.RemoteProtocolError):
             if request := await Incoming.read(reader, b""):
-                await _respond(_refusal(error), request, reader, writer)
+                await _respond(_error_response(error), request, reader, writer)
                 if not request.is_whole:
-                    await _read_rest(reader, writer)
+                    await _drain_client(reader, writer)
     finally:
         writer.close()
 
 
-async def _read_rest(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """End our side, and read until the client ends its own.
+async def _drain_client(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Half-close the connection, and discard input until the client closes it.
 
-    A client that still sends its request when the connection closes reports a broken pipe instead
-    of the answer.
+    A client that is still sending when the connection closes reports a broken pipe instead of the
+    response.
     """
     writer.write_eof()
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(_REST_TIMEOUT_S):
+        async with asyncio.timeout(_DRAIN_TIMEOUT_S):
             while await reader.read(PIECE_BYTES):
                 pass
 
 
-def _refusal(error: DrayError) -> Reply:
+def _error_response(error: DrayError) -> Reply:
     return error_reply(status_of(error), str(error))
 
 
-def _only_asks(request: Incoming) -> bool:
+def _is_read_request(request: Incoming) -> bool:
     """Return whether a request changes nothing; an upgraded one could write to a container."""
     return request.method in ("GET", "HEAD") and "upgrade" not in request.headers
 
@@ -206,7 +208,7 @@ async def _respond(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
 ) -> bool:
-    """Send an answer; return whether the connection may have another request."""
+    """Send a response; return whether the connection may have another request."""
     parser = request.parser
     if isinstance(answer, Reply):
         headers = [*answer.headers.items(), ("Content-Length", str(len(answer.body)))]
@@ -232,7 +234,7 @@ async def _stream(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
 ) -> None:
-    """Send pieces as they come, until they end or the client has gone."""
+    """Send chunks as they arrive, until they end or the client disconnects."""
 
     async def send() -> None:
         async with contextlib.aclosing(pieces):
@@ -260,7 +262,7 @@ async def _stream(
 
 
 async def _refuse_malformed(writer: asyncio.StreamWriter, error: h11.RemoteProtocolError) -> None:
-    """Say that this is no HTTP, as far as the client understands it."""
+    """Send an error response to a malformed HTTP request."""
     parser = h11.Connection(h11.SERVER)
     reply = error_reply(error.error_status_hint, f"malformed request: {error}")
     headers = [("Connection", "close"), ("Content-Length", str(len(reply.body)))]

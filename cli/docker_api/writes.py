@@ -1,4 +1,4 @@
-"""Carries out the calls that change the cluster, as the person who runs the command."""
+"""Handles the Docker API endpoints that change the cluster, with the caller's permissions."""
 
 from __future__ import annotations
 
@@ -54,61 +54,61 @@ from dray.names import check_project_name, check_service_name
 
 __all__ = ["Writes"]
 
-_PARTIAL_SINCE: Final = 4  # `wire_minor` from which on a part of a project can be changed
-_TRIES_MAX: Final = 10  # of a change that others come before
-_REMOVAL_S: Final = 30.0  # a stack that is deployed again waits so long for its former self
-_LOOK_AGAIN_S: Final = 0.25
+_PARTIAL_APPLY_WIRE_MINOR: Final = 4  # first `wire_minor` that supports partial applies
+_ATTEMPTS_MAX: Final = 10  # on revision conflicts
+_REMOVAL_TIMEOUT_S: Final = 30.0  # a redeployed stack waits this long for its removal to finish
+_POLL_INTERVAL_S: Final = 0.25
 _REMOVED_MAX: Final = 10_000
-_OUT_OF_SEQUENCE: Final = "update out of sequence"  # by these words programs know to try again
+_OUT_OF_SEQUENCE: Final = "update out of sequence"  # clients retry on this exact message
 _Entry: TypeAlias = NetworkSpec | ConfigSpec | SecretSpec
 _SECTIONS: Final = {NetworkSpec: "networks", ConfigSpec: "configs", SecretSpec: "secrets"}
 
 
 @dataclass(frozen=True, slots=True)
-class _Found:
-    """Something that a project has made, and the project."""
+class _ProjectResource:
+    """A network, config or secret, and the project that defines it."""
 
     entry: _Entry
     stored: StoredProject
 
 
 class Writes:
-    """The calls that change something."""
+    """The handlers of the endpoints that change state."""
 
     def __init__(self, cluster: Cluster, reads: Reads, clock: Clock) -> None:
         """Write to the cluster; `reads` finds what is named."""
         self._cluster = cluster
         self._reads = reads
         self._clock = clock
-        self._removed: dict[str, None] = {}  # ids of what went with its stack
+        self._removed: dict[str, None] = {}  # ids of resources removed with their stack
 
     # --- services ---
 
     async def create_service(self, target: Target, body: bytes, auth: str) -> Answer:
-        """Make a service."""
-        asked = json_of(body)
-        asked["Name"] = name = text(asked, "Name") or f"service-{secrets.token_hex(4)}"
-        place = place_of(asked)
+        """Create a service."""
+        request = json_of(body)
+        request["Name"] = name = text(request, "Name") or f"service-{secrets.token_hex(4)}"
+        place = place_of(request)
         check_project_name(place.project)
         check_service_name(place.key)
         async with self._cluster.client() as client:
-            for _ in range(_TRIES_MAX):
-                stored = await self._project(client, place.project)
+            for _ in range(_ATTEMPTS_MAX):
+                stored = await self._get_project(client, place.project)
                 with contextlib.suppress(NotFound):
                     await client.get_service(place.project, place.key)
                     raise AlreadyExists(f"service {name} already exists")
                 names = _names_of(stored, place.project)
-                wanted = new_service(place.key, asked, names, await self._known(client))
-                if await self._applied(client, stored, wanted, auth):
-                    own_id = service_id(place.project, place.key)
-                    return json_reply({"ID": own_id, "Warnings": _warnings(wanted)}, 201)
+                wanted = new_service(place.key, request, names, await self._known_names(client))
+                if await self._try_apply(client, stored, wanted, auth):
+                    api_id = service_id(place.project, place.key)
+                    return json_reply({"ID": api_id, "Warnings": _warnings(wanted)}, 201)
         raise RevisionConflict(_OUT_OF_SEQUENCE)
 
     async def update_service(self, target: Target, body: bytes, auth: str) -> Answer:
-        """Change a service, or put back what it was before."""
-        asked = json_of(body)
+        """Update a service, or roll it back."""
+        request = json_of(body)
         async with self._cluster.client() as client:
-            for _ in range(_TRIES_MAX):
+            for _ in range(_ATTEMPTS_MAX):
                 record = (await self._reads.find_service(client, target.name)).record
                 _check_version(target, record.revision)
                 project, service = record.project, record.spec.name
@@ -116,26 +116,26 @@ class Writes:
                     write = Write(if_revision=record.revision)
                     await client.revert_service(project, service, write=write)
                     return json_reply({"Warnings": None})
-                if text(asked, "Name") not in ("", service_name(project, service)):
+                if text(request, "Name") not in ("", service_name(project, service)):
                     raise InvalidRequest("renaming services is not supported")
-                stored = await self._project(client, project)
+                stored = await self._get_project(client, project)
                 newest = (await client.get_service(project, service)).service
                 if newest is None or newest.record.revision != record.revision:
                     continue  # it was changed between the two
                 names = _names_of(stored, project)
-                known = await self._known(client)
-                wanted = changed_service(record.spec, asked, names, known)
-                force = whole(part(asked, "TaskTemplate"), "ForceUpdate") or 0
+                known = await self._known_names(client)
+                wanted = changed_service(record.spec, request, names, known)
+                force = whole(part(request, "TaskTemplate"), "ForceUpdate") or 0
                 is_forced = force != record.spec.task.force
-                replicas = _only_scaled(record, wanted)
+                replicas = _replicas_if_only_scaled(record, wanted)
                 if replicas is not None and not is_forced:
                     await client.scale_services(project, {service: replicas})
                     return json_reply({"Warnings": None})
-                if await self._applied(client, stored, wanted, auth, is_forced=is_forced):
+                if await self._try_apply(client, stored, wanted, auth, is_forced=is_forced):
                     return json_reply({"Warnings": _warnings(wanted)})
         raise RevisionConflict(_OUT_OF_SEQUENCE)
 
-    async def _applied(
+    async def _try_apply(
         self,
         client: Client,
         stored: StoredProject | None,
@@ -160,13 +160,13 @@ class Writes:
         return True
 
     async def remove_service(self, target: Target, _: bytes, __: str) -> Answer:
-        """Remove a service; the last one of a stack takes the stack with it, but for its data."""
+        """Remove a service; removing a stack's last one removes the stack, but not its data."""
         async with self._cluster.client() as client:
             record = (await self._reads.find_service(client, target.name)).record
-            beside = (await client.list_services(record.project)).services
-            if record.project != NO_STACK and len(beside) == 1:
+            siblings = (await client.list_services(record.project)).services
+            if record.project != NO_STACK and len(siblings) == 1:
                 await self._remove_project(client, record.project)
-            elif record.spec.dray.run is not None:  # it goes when it is over
+            elif record.spec.dray.run is not None:  # a one-off run is removed when it stops
                 await client.stop_run(record.project, record.spec.name)
             else:
                 await self._remove(client, record.project, f"services.{record.spec.name}")
@@ -175,12 +175,12 @@ class Writes:
     # --- networks, secrets and configs ---
 
     async def create_network(self, target: Target, body: bytes, _: str) -> Answer:
-        """Make a network that all machines share; another one is the engine's to make."""
-        asked = json_of(body)
-        if asked.get("Driver") != "overlay" and asked.get("Scope") != "swarm":
+        """Create an overlay network; other networks are left to the engine."""
+        request = json_of(body)
+        if request.get("Driver") != "overlay" and request.get("Scope") != "swarm":
             return None
-        project, network = network_of(asked)
-        await self._make(project, network)
+        project, network = network_of(request)
+        await self._create_resource(project, network)
         return json_reply({"Id": object_id("network", network.name), "Warning": ""}, 201)
 
     async def remove_network(self, target: Target, _: bytes, __: str) -> Answer:
@@ -195,9 +195,9 @@ class Writes:
         raise Unimplemented("only services can be attached to networks of the cluster")
 
     async def create_secret(self, target: Target, body: bytes, _: str) -> Answer:
-        """Make a secret."""
+        """Create a secret."""
         project, secret = secret_of(json_of(body))
-        await self._make(project, secret)
+        await self._create_resource(project, secret)
         return json_reply({"ID": object_id("secret", secret.name)}, 201)
 
     async def update_secret(self, target: Target, body: bytes, _: str) -> Answer:
@@ -209,9 +209,9 @@ class Writes:
         return await self._remove_entry(target.name, SecretSpec)
 
     async def create_config(self, target: Target, body: bytes, _: str) -> Answer:
-        """Make a config."""
+        """Create a config."""
         project, config = config_of(json_of(body))
-        await self._make(project, config)
+        await self._create_resource(project, config)
         return json_reply({"ID": object_id("config", config.name)}, 201)
 
     async def update_config(self, target: Target, body: bytes, _: str) -> Answer:
@@ -222,41 +222,43 @@ class Writes:
         """Remove a config."""
         return await self._remove_entry(target.name, ConfigSpec)
 
-    async def _make(self, project: str, entry: _Entry) -> None:
+    async def _create_resource(self, project: str, entry: _Entry) -> None:
         check_project_name(project)
         section = _SECTIONS[type(entry)]
         async with self._cluster.client() as client:
-            await self._project(client, project)
+            await self._get_project(client, project)
             if await self._found(client, entry.name, type(entry)) is not None:
                 raise AlreadyExists(f"{section[:-1]} {entry.name} already exists")
-            await self._change(client, _project_with(project, entry))
+            await self._apply_partial(client, _project_with(project, entry))
 
     async def _update(self, target: Target, entry: ConfigSpec | SecretSpec) -> Answer:
         async with self._cluster.client() as client:
-            found = await self._found(client, target.name, type(entry))
-            if found is None:
+            resource = await self._found(client, target.name, type(entry))
+            if resource is None:
                 raise NotFound(f"{_SECTIONS[type(entry)][:-1]} {target.name} not found")
-            _check_version(target, found.stored.project.revision)
+            _check_version(target, resource.stored.project.revision)
             if not entry.content:
                 raise Unimplemented(
                     "labels cannot be changed without the data", hint="send the data as well"
                 )
-            changed = replace(entry, key=found.entry.key, name=found.entry.name)
-            await self._change(client, _project_with(found.stored.spec.name, changed))
+            changed = replace(entry, key=resource.entry.key, name=resource.entry.name)
+            await self._apply_partial(client, _project_with(resource.stored.spec.name, changed))
         return Reply(b"")
 
     async def _remove_entry(self, term: str, kind: type[_Entry]) -> Answer:
         section = _SECTIONS[kind]
         async with self._cluster.client() as client:
-            found = await self._found(client, term, kind)
-            if found is None:
+            resource = await self._found(client, term, kind)
+            if resource is None:
                 if term in self._removed:
                     return Reply(b"", 204)
                 raise NotFound(f"{section[:-1]} {term} not found")
-            stored = found.stored
-            project, path = stored.spec.name, f"{section}.{found.entry.key}"
-            own = (stored.spec.networks, stored.spec.configs, stored.spec.secrets)
-            has_more = sum(map(len, own)) > 1 or (await client.list_services(project)).services
+            stored = resource.stored
+            project, path = stored.spec.name, f"{section}.{resource.entry.key}"
+            resources = (stored.spec.networks, stored.spec.configs, stored.spec.secrets)
+            has_more = (
+                sum(map(len, resources)) > 1 or (await client.list_services(project)).services
+            )
             if stored.project.is_removing:
                 pass  # it goes with its last task
             elif has_more:
@@ -269,11 +271,11 @@ class Writes:
 
     async def update_node(self, target: Target, body: bytes, _: str) -> Answer:
         """Change a node's labels or availability."""
-        asked = json_of(body)
+        request = json_of(body)
         async with self._cluster.client() as client:
             node, role = await self._reads.find_node(client, target.name)
             _check_version(target, node.revision)
-            change = node_change(node.record, role, asked)
+            change = node_change(node.record, role, request)
             await client.update_node(
                 node.record.node_id,
                 Write(if_revision=node.revision),
@@ -300,26 +302,26 @@ class Writes:
 
     # --- projects ---
 
-    async def _change(self, client: Client, project: ProjectSpec, *removed: str) -> None:
-        """Change a part of a project.
+    async def _apply_partial(self, client: Client, project: ProjectSpec, *removed: str) -> None:
+        """Apply a partial project.
 
         Raises:
-            Unimplemented: The cluster's schedulers are older and would take it for the whole.
+            Unimplemented: The schedulers are too old, and would take it for the complete project.
         """
         await self._check_schedulers(client)
         await client.apply_project(project, is_partial=True, removed=removed)
 
     async def _check_schedulers(self, client: Client) -> None:
-        if (await client.get_cluster_info()).wire_minor < _PARTIAL_SINCE:
+        if (await client.get_cluster_info()).wire_minor < _PARTIAL_APPLY_WIRE_MINOR:
             raise Unimplemented(
                 "the cluster's schedulers are older than this command", hint="upgrade them first"
             )
 
     async def _remove(self, client: Client, project: str, path: str) -> None:
-        await self._change(client, ProjectSpec(project), path)
+        await self._apply_partial(client, ProjectSpec(project), path)
 
     async def _remove_project(self, client: Client, project: str) -> None:
-        """Remove a stack; who then removes its parts one by one is told that they are gone."""
+        """Remove a stack, remembering its resources so that deleting them afterwards succeeds."""
         for stored in await self._cluster.projects(client):
             if stored.spec.name == project:
                 for section in _SECTIONS.values():
@@ -329,44 +331,48 @@ class Writes:
             del self._removed[next(iter(self._removed))]
         await client.remove_project(project)
 
-    async def _project(self, client: Client, name: str) -> StoredProject | None:
+    async def _get_project(self, client: Client, name: str) -> StoredProject | None:
         """Return a project, if there is one; wait for one that is being removed.
 
         Raises:
             FailedPrecondition: It is still there.
         """
-        deadline_s = self._clock.monotonic_s() + _REMOVAL_S
+        deadline_s = self._clock.monotonic_s() + _REMOVAL_TIMEOUT_S
         while True:
-            projects = {each.spec.name: each for each in await self._cluster.projects(client)}
-            found = projects.get(name)
-            if found is None or not found.project.is_removing:
-                return found
+            projects = {
+                project.spec.name: project for project in await self._cluster.projects(client)
+            }
+            stored = projects.get(name)
+            if stored is None or not stored.project.is_removing:
+                return stored
             if self._clock.monotonic_s() >= deadline_s:
                 raise FailedPrecondition(f"stack {name} is still being removed", hint="try again")
-            await self._clock.sleep(_LOOK_AGAIN_S)
+            await self._clock.sleep(_POLL_INTERVAL_S)
 
-    async def _known(self, client: Client) -> dict[str, dict[str, str]]:
+    async def _known_names(self, client: Client) -> dict[str, dict[str, str]]:
         projects = await self._cluster.projects(client)
-        return known_names(each.spec for each in projects if not each.project.is_removing)
+        return known_names(stored.spec for stored in projects if not stored.project.is_removing)
 
-    async def _found(self, client: Client, term: str, kind: type[_Entry]) -> _Found | None:
+    async def _found(
+        self, client: Client, term: str, kind: type[_Entry]
+    ) -> _ProjectResource | None:
         """Return a network, secret or config by its id or name; None: there is none."""
         section = _SECTIONS[kind]
-        found = {
-            object_id(section[:-1], entry.name): _Found(entry, stored)
+        by_id = {
+            object_id(section[:-1], entry.name): _ProjectResource(entry, stored)
             for stored in await self._cluster.projects(client)
             for entry in getattr(stored.spec, section)
             if not entry.external
         }
-        entries = [Entry(own_id, each.entry.name, {}) for own_id, each in found.items()]
+        entries = [Entry(api_id, resource.entry.name, {}) for api_id, resource in by_id.items()]
         try:
-            return found[find(section[:-1], entries, term).id]
+            return by_id[find(section[:-1], entries, term).id]
         except NotFound:
             return None
 
 
 def _project_with(name: str, entry: _Entry) -> ProjectSpec:
-    """Return the part of a project that is this alone."""
+    """Return a partial project that holds only this resource."""
     match entry:
         case NetworkSpec():
             return ProjectSpec(name, networks=(entry,))
@@ -380,13 +386,13 @@ def _names_of(stored: StoredProject | None, project: str) -> ProjectNames:
     return ProjectNames.of(stored.spec if stored else ProjectSpec(project))
 
 
-def _check_version(target: Target, found: int) -> None:
+def _check_version(target: Target, revision: int) -> None:
     """Refuse a change of something that has changed since it was read."""
-    if target.value("version") != str(found):
+    if target.value("version") != str(revision):
         raise RevisionConflict(_OUT_OF_SEQUENCE)
 
 
-def _only_scaled(record: ServiceRecord, wanted: WantedService) -> int | None:
+def _replicas_if_only_scaled(record: ServiceRecord, wanted: WantedService) -> int | None:
     """Return the new number of replicas if nothing else changes."""
     before, after = record.spec.mode, wanted.service.mode
     is_same = wanted.service == replace(record.spec, mode=after)

@@ -1,1 +1,1 @@
-"""What of dray is what in Docker's API: views in, JSON out, without sockets."""
+"""Translates between dray's objects and the JSON of Docker's API, without any I/O."""

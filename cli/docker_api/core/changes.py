@@ -1,4 +1,4 @@
-"""Translates a change through Docker's API: which project, which key, which values."""
+"""Parses Docker API write requests: networks, secrets, configs, nodes and registry logins."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ _TOKENS: Final = ("identitytoken", "registrytoken")
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where something is kept: its project, and its name or key there."""
+    """An object's project, and its name or key within that project."""
 
     project: str
     key: str
 
 
 def place_of(asked: Json) -> Place:
-    """Return where something belongs, by its name and labels."""
+    """Derive an object's project and key from its name and stack label."""
     name = text(asked, "Name")
     project = text_map(asked, "Labels").get(STACK_LABEL) or NO_STACK
     return Place(project, name.removeprefix(f"{project}_"))
@@ -83,32 +83,32 @@ def network_of(asked: Json) -> tuple[str, NetworkSpec]:
 
 def secret_of(asked: Json) -> tuple[str, SecretSpec]:
     """Return the project of a secret, and the secret."""
-    place, fields = _mounted(asked)
+    place, fields = _parse_secret_or_config(asked)
     driver = text(part(asked, "Driver"), "Name")
     return place.project, SecretSpec(place.key, driver=driver, **fields)
 
 
 def config_of(asked: Json) -> tuple[str, ConfigSpec]:
     """Return the project of a config, and the config."""
-    place, fields = _mounted(asked)
+    place, fields = _parse_secret_or_config(asked)
     return place.project, ConfigSpec(place.key, **fields)
 
 
-def _mounted(asked: Json) -> tuple[Place, dict[str, Any]]:
-    name = text(asked, "Name")
+def _parse_secret_or_config(request: Json) -> tuple[Place, dict[str, Any]]:
+    name = text(request, "Name")
     if not name:
         raise InvalidRequest("it has no name")
     try:
-        content = base64.b64decode(text(asked, "Data"), validate=True)
+        content = base64.b64decode(text(request, "Data"), validate=True)
     except ValueError as error:
         raise InvalidRequest(f"the data of {name} is not in base 64") from error
     fields = {
         "name": name,
         "content": content,
-        "labels": _labels(asked),
-        "template_driver": text(part(asked, "Templating"), "Name"),
+        "labels": _labels(request),
+        "template_driver": text(part(request, "Templating"), "Name"),
     }
-    return place_of(asked), fields
+    return place_of(request), fields
 
 
 # --- nodes ---
@@ -165,11 +165,11 @@ def credentials(header: str, image: str) -> dict[str, bytes]:
     if not header:
         return {}
     try:
-        told = parsed(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
-        name, password = told.get("username") or "", told.get("password") or ""
+        auth_config = parsed(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
+        name, password = auth_config.get("username") or "", auth_config.get("password") or ""
     except (ValueError, AttributeError) as error:
         raise InvalidRequest("X-Registry-Auth is not the base 64 of a JSON object") from error
-    entry = {key: str(told[key]) for key in _TOKENS if told.get(key)}
+    entry = {key: str(auth_config[key]) for key in _TOKENS if auth_config.get(key)}
     if name:
         entry["auth"] = base64.b64encode(f"{name}:{password}".encode()).decode()
     return {registry_of(image): json.dumps(entry, sort_keys=True).encode()} if entry else {}

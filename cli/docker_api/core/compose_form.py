@@ -1,6 +1,6 @@
-"""Writes a service that is asked for through Docker's API as a service of a Compose file.
+"""Converts a Docker API `ServiceSpec` into a Compose file with one service.
 
-So it is read, checked and refused by the same rules as any other, and means the same.
+The Compose loader then validates it by the same rules as any other service.
 """
 
 from __future__ import annotations
@@ -16,27 +16,27 @@ from dray.errors import InvalidRequest, NotFound
 
 __all__ = ["ComposeForm", "Known", "job_counts"]
 
-_CPU_NANOS: Final = 1_000_000_000
-_SHOWN_MAX: Final = 100
+_NANOS_PER_CPU: Final = 1_000_000_000
+_ECHO_LENGTH_MAX: Final = 100
 _RECURSIVE: Final = {
     "NonRecursive": "disabled",
     "ReadOnlyNonRecursive": "writable",
     "ReadOnlyForceRecursive": "readonly",
 }
-_JOBS: Final = ("ReplicatedJob", "GlobalJob")
-_OF_THE_NODE: Final = frozenset({"host", "none"})
+_JOB_MODES: Final = ("ReplicatedJob", "GlobalJob")
+_PREDEFINED_NETWORKS: Final = frozenset({"host", "none"})
 Known: TypeAlias = Mapping[str, Mapping[str, str]]
 """Full names of what the cluster has, by id and by name, for "networks", "configs", "secrets"."""
 
 
 @dataclass(slots=True)
 class ComposeForm:
-    """Makes the Compose file of one service.
+    """Builds the Compose file for one service.
 
     Attributes:
-        names: What its project has.
-        known: What the cluster has.
-        sections: The file's other sections, as far as the service uses them.
+        names: The resources of the service's project.
+        known: The resources of the whole cluster.
+        sections: The file's other top-level sections, filled as the service refers to them.
     """
 
     names: ProjectNames
@@ -56,49 +56,57 @@ class ComposeForm:
         """
         task = part(spec, "TaskTemplate")
         if (runtime := text(task, "Runtime")) not in ("", "container"):
-            raise InvalidRequest(f"services of type {runtime[:_SHOWN_MAX]!r} are not supported")
+            raise InvalidRequest(
+                f"services of type {runtime[:_ECHO_LENGTH_MAX]!r} are not supported"
+            )
         container = part(task, "ContainerSpec")
-        found = _told(
+        definition = _drop_empty(
             {
                 **_container(container),
-                "volumes": [self._mount(each) for each in parts(container, "Mounts")],
-                "secrets": [self._file("secrets", each) for each in parts(container, "Secrets")],
-                "configs": [self._file("configs", each) for each in parts(container, "Configs")],
-                "logging": _driver(part(task, "LogDriver")),
-                "ports": [_port(each) for each in parts(part(spec, "EndpointSpec"), "Ports")],
+                "volumes": [self._mount(mount) for mount in parts(container, "Mounts")],
+                "secrets": [
+                    self._file("secrets", secret) for secret in parts(container, "Secrets")
+                ],
+                "configs": [
+                    self._file("configs", config) for config in parts(container, "Configs")
+                ],
+                "logging": _logging(part(task, "LogDriver")),
+                "ports": [_port(port) for port in parts(part(spec, "EndpointSpec"), "Ports")],
                 "deploy": _deploy(spec, task),
                 **self._networks(service, spec, task),
                 **_swap(part(task, "Resources")),
             }
         )
-        return {"name": self.names.project, "services": {service: found}, **self.sections}
+        return {"name": self.names.project, "services": {service: definition}, **self.sections}
 
     def _networks(self, service: str, spec: Json, task: Json) -> Json:
-        # Before 1.44 they may stand at the top.
-        asked = parts(task, "Networks") or parts(spec, "Networks")
-        targets = [str(each.get("Target", "")) for each in asked]
-        if len(targets) == 1 and targets[0] in _OF_THE_NODE:
+        # Before API 1.44 they may be at the top level of the spec.
+        attachments = parts(task, "Networks") or parts(spec, "Networks")
+        targets = [str(attachment.get("Target", "")) for attachment in attachments]
+        if len(targets) == 1 and targets[0] in _PREDEFINED_NETWORKS:
             return {"network_mode": targets[0]}
-        own = {service, str(spec.get("Name", ""))}
+        default_aliases = {service, str(spec.get("Name", ""))}
         return {
             "networks": {
-                self._key("networks", target): _told(
+                self._declare_external("networks", target): _drop_empty(
                     {
-                        "aliases": [name for name in texts(each, "Aliases") if name not in own],
+                        "aliases": [
+                            name for name in texts(each, "Aliases") if name not in default_aliases
+                        ],
                         "driver_opts": part(each, "DriverOpts"),
                     }
                 )
-                for target, each in zip(targets, asked, strict=True)
+                for target, each in zip(targets, attachments, strict=True)
             }
         }
 
-    def _key(self, section: str, term: str) -> str:
-        """Return the key of what an id or name means, and list it as there already."""
+    def _declare_external(self, section: str, term: str) -> str:
+        """Resolve an id or name, declare it as external in the file, and return its key."""
         name = self.known[section].get(term)
         if name is None:
-            raise NotFound(f"{section[:-1]} {term[:_SHOWN_MAX]} not found")
-        own: Mapping[str, Any] = getattr(self.names, section)
-        key = next((key for key, each in own.items() if each.name == name), name)
+            raise NotFound(f"{section[:-1]} {term[:_ECHO_LENGTH_MAX]} not found")
+        declared: Mapping[str, Any] = getattr(self.names, section)
+        key = next((key for key, entry in declared.items() if entry.name == name), name)
         self.sections.setdefault(section, {})[key] = {"external": True, "name": name}
         return key
 
@@ -107,10 +115,12 @@ class ComposeForm:
         file = reference.get("File")
         if not isinstance(file, dict):
             raise InvalidRequest(f"a {kind.lower()} that is not a file is not supported")
-        own_id, name = text(reference, f"{kind}ID"), text(reference, f"{kind}Name")
-        return _told(
+        reference_id, name = text(reference, f"{kind}ID"), text(reference, f"{kind}Name")
+        return _drop_empty(
             {
-                "source": self._key(section, own_id if own_id in self.known[section] else name),
+                "source": self._declare_external(
+                    section, reference_id if reference_id in self.known[section] else name
+                ),
                 "target": file.get("Name"),
                 "uid": _owner(file.get("UID")),
                 "gid": _owner(file.get("GID")),
@@ -125,23 +135,25 @@ class ComposeForm:
         bind = part(mount, "BindOptions")
         volume, tmpfs = part(mount, "VolumeOptions"), part(mount, "TmpfsOptions")
         recursive = [word for name, word in _RECURSIVE.items() if bind.get(name)]
-        has_folder = bool(bind.get("CreateMountpoint"))
+        creates_path = bool(bind.get("CreateMountpoint"))
         options = {
             "bind": {
-                **_told(
+                **_drop_empty(
                     {"propagation": bind.get("Propagation"), "recursive": (recursive or [""])[0]}
                 ),
-                "create_host_path": has_folder,
+                "create_host_path": creates_path,
             }
             if kind == "bind"
             else None,
-            "volume": _told({"nocopy": volume.get("NoCopy"), "subpath": volume.get("Subpath")}),
-            "tmpfs": _told(
+            "volume": _drop_empty(
+                {"nocopy": volume.get("NoCopy"), "subpath": volume.get("Subpath")}
+            ),
+            "tmpfs": _drop_empty(
                 {"size": tmpfs.get("SizeBytes") or None, "mode": tmpfs.get("Mode") or None}
             ),
-            "image": _told({"subpath": part(mount, "ImageOptions").get("Subpath")}),
+            "image": _drop_empty({"subpath": part(mount, "ImageOptions").get("Subpath")}),
         }
-        return _told(
+        return _drop_empty(
             {
                 "type": kind,
                 "source": source,
@@ -153,14 +165,15 @@ class ComposeForm:
         )
 
     def _volume(self, name: str, options: Json) -> str:
-        """Return the key of a volume, and list it: Docker makes one that is not there."""
-        own = self.names.volumes
+        """Declare a volume and return its key; Docker creates volumes that do not exist."""
+        declared = self.names.volumes
         prefix = f"{self.names.project}_"
         key = next(
-            (key for key, each in own.items() if each.name == name), name.removeprefix(prefix)
+            (key for key, volume in declared.items() if volume.name == name),
+            name.removeprefix(prefix),
         )
         driver = part(options, "DriverConfig")
-        self.sections.setdefault("volumes", {})[key] = _told(
+        self.sections.setdefault("volumes", {})[key] = _drop_empty(
             {
                 "name": name,
                 "driver": driver.get("Name"),
@@ -176,8 +189,8 @@ class ComposeForm:
 
 def _container(spec: Json) -> Json:
     limits = {
-        str(each.get("Name")): {"soft": each.get("Soft", 0), "hard": each.get("Hard", 0)}
-        for each in parts(spec, "Ulimits")
+        str(ulimit.get("Name")): {"soft": ulimit.get("Soft", 0), "hard": ulimit.get("Hard", 0)}
+        for ulimit in parts(spec, "Ulimits")
     }
     dns = part(spec, "DNSConfig")
     return {
@@ -192,7 +205,7 @@ def _container(spec: Json) -> Json:
         "labels": _labels(spec),
         "init": spec.get("Init"),
         "stop_signal": spec.get("StopSignal"),
-        "stop_grace_period": _nanos(spec, "StopGracePeriod"),
+        "stop_grace_period": _compose_duration(spec, "StopGracePeriod"),
         "tty": spec.get("TTY"),
         "stdin_open": spec.get("OpenStdin"),
         "read_only": spec.get("ReadOnly"),
@@ -212,8 +225,8 @@ def _container(spec: Json) -> Json:
 
 
 def _environment(variables: Iterable[str]) -> dict[str, str | None]:
-    """Return variables by name; one without a value is taken away from the image's."""
-    split = (str(each).partition("=") for each in variables)
+    """Return variables by name; one without a value unsets the image's variable."""
+    split = (str(variable).partition("=") for variable in variables)
     return {name: value if equals else None for name, equals, value in split}
 
 
@@ -224,14 +237,14 @@ def _hosts(lines: Iterable[str]) -> list[str]:
 
 
 def _healthcheck(check: Json) -> Json:
-    check = Fields((name, value) for name, value in check.items() if value != 0)  # the image's own
-    return _told(
+    check = Fields((name, value) for name, value in check.items() if value != 0)  # 0 inherits
+    return _drop_empty(
         {
             "test": texts(check, "Test"),
-            "interval": _nanos(check, "Interval"),
-            "timeout": _nanos(check, "Timeout"),
-            "start_period": _nanos(check, "StartPeriod"),
-            "start_interval": _nanos(check, "StartInterval"),
+            "interval": _compose_duration(check, "Interval"),
+            "timeout": _compose_duration(check, "Timeout"),
+            "start_period": _compose_duration(check, "StartPeriod"),
+            "start_interval": _compose_duration(check, "StartInterval"),
             "retries": check.get("Retries"),
         }
     )
@@ -262,31 +275,33 @@ def _security(privileges: Json) -> Iterable[str]:
 
 def _deploy(spec: Json, task: Json) -> Json:
     placement = part(task, "Placement")
-    preferences = (part(each, "Spread") for each in parts(placement, "Preferences"))
-    return _told(
+    preferences = (part(preference, "Spread") for preference in parts(placement, "Preferences"))
+    return _drop_empty(
         {
             **_mode(part(spec, "Mode")),
             "labels": _labels(spec),
             "endpoint_mode": part(spec, "EndpointSpec").get("Mode"),
-            "placement": _told(
+            "placement": _drop_empty(
                 {
                     "constraints": texts(placement, "Constraints"),
                     "preferences": [
-                        {"spread": each.get("SpreadDescriptor")} for each in preferences if each
+                        {"spread": preference.get("SpreadDescriptor")}
+                        for preference in preferences
+                        if preference
                     ],
                     "max_replicas_per_node": placement.get("MaxReplicas"),
                 }
             ),
             "resources": _resources(part(task, "Resources")),
-            "restart_policy": _restart(part(task, "RestartPolicy"), part(spec, "Mode")),
-            "update_config": _policy(part(spec, "UpdateConfig")),
-            "rollback_config": _policy(part(spec, "RollbackConfig")),
+            "restart_policy": _restart_policy(part(task, "RestartPolicy"), part(spec, "Mode")),
+            "update_config": _update_config(part(spec, "UpdateConfig")),
+            "rollback_config": _update_config(part(spec, "RollbackConfig")),
         }
     )
 
 
 def _mode(mode: Json) -> Json:
-    """Return how tasks are counted; Docker's default is one replica."""
+    """Return the `mode` and `replicas` keys; Docker's default is one replica."""
     if mode.get("Global") is not None:
         return {"mode": "global"}
     if mode.get("GlobalJob") is not None:
@@ -307,23 +322,25 @@ def job_counts(mode: Json) -> tuple[int, int]:
 
 def _resources(resources: Json) -> Json:
     limits, reserved = part(resources, "Limits"), part(resources, "Reservations")
-    generic = [part(each, "DiscreteResourceSpec") for each in parts(reserved, "GenericResources")]
+    generic = [
+        part(resource, "DiscreteResourceSpec") for resource in parts(reserved, "GenericResources")
+    ]
     if not all(generic):
         raise InvalidRequest("generic resources are supported as numbers, not by name")
-    return _told(
+    return _drop_empty(
         {
-            "limits": _told({**_amounts(limits), "pids": limits.get("Pids") or None}),
-            "reservations": _told(
+            "limits": _drop_empty({**_cpu_and_memory(limits), "pids": limits.get("Pids") or None}),
+            "reservations": _drop_empty(
                 {
-                    **_amounts(reserved),
+                    **_cpu_and_memory(reserved),
                     "generic_resources": [
                         {
                             "discrete_resource_spec": {
-                                "kind": each.get("Kind"),
-                                "value": each.get("Value"),
+                                "kind": resource.get("Kind"),
+                                "value": resource.get("Value"),
                             }
                         }
-                        for each in generic
+                        for resource in generic
                     ],
                 }
             ),
@@ -331,9 +348,9 @@ def _resources(resources: Json) -> Json:
     )
 
 
-def _amounts(amounts: Json) -> Json:
+def _cpu_and_memory(amounts: Json) -> Json:
     nanos, memory_bytes = whole(amounts, "NanoCPUs"), whole(amounts, "MemoryBytes")
-    cpus, rest = divmod(nanos or 0, _CPU_NANOS)
+    cpus, rest = divmod(nanos or 0, _NANOS_PER_CPU)
     return {
         "cpus": f"{cpus}.{rest:09}" if nanos else None,
         "memory": str(memory_bytes) if memory_bytes else None,
@@ -348,27 +365,27 @@ def _swap(resources: Json) -> Json:
     return {"memswap_limit": swap, "mem_swappiness": resources.get("MemorySwappiness")}
 
 
-def _restart(policy: Json, mode: Json) -> Json:
-    is_job = any(mode.get(kind) is not None for kind in _JOBS)
-    return _told(
+def _restart_policy(policy: Json, mode: Json) -> Json:
+    is_job = any(mode.get(kind) is not None for kind in _JOB_MODES)
+    return _drop_empty(
         {
             "condition": policy.get("Condition") or ("on-failure" if is_job else "any"),
-            "delay": _nanos(policy, "Delay"),
+            "delay": _compose_duration(policy, "Delay"),
             "max_attempts": policy.get("MaxAttempts") or None,
-            "window": _nanos(policy, "Window"),
+            "window": _compose_duration(policy, "Window"),
         }
     )
 
 
-def _policy(policy: Json) -> Json:
+def _update_config(policy: Json) -> Json:
     if not policy:
         return {}
-    return _told(
+    return _drop_empty(
         {
             "parallelism": (whole(policy, "Parallelism") or 0),
-            "delay": _nanos(policy, "Delay"),
+            "delay": _compose_duration(policy, "Delay"),
             "failure_action": policy.get("FailureAction"),
-            "monitor": _nanos(policy, "Monitor") if policy.get("Monitor") else None,
+            "monitor": _compose_duration(policy, "Monitor") if policy.get("Monitor") else None,
             "max_failure_ratio": policy.get("MaxFailureRatio"),
             "order": policy.get("Order"),
         }
@@ -377,7 +394,7 @@ def _policy(policy: Json) -> Json:
 
 def _port(port: Json) -> Json:
     published = port.get("PublishedPort")
-    return _told(
+    return _drop_empty(
         {
             "target": port.get("TargetPort"),
             "published": str(published) if published else None,
@@ -388,30 +405,30 @@ def _port(port: Json) -> Json:
     )
 
 
-def _driver(driver: Json) -> Json:
-    return _told({"driver": driver.get("Name"), "options": part(driver, "Options")})
+def _logging(driver: Json) -> Json:
+    return _drop_empty({"driver": driver.get("Name"), "options": part(driver, "Options")})
 
 
 # --- values ---
 
 
 def _owner(number: Any) -> Any:
-    """Return the owner of a file, unless it is root, as without a word."""
+    """Return a file's uid or gid, or None for root, which is the default."""
     return None if number == "0" else number
 
 
 def _labels(spec: Json) -> dict[str, str]:
-    """Return labels without those that say only which stack and image it is."""
+    """Return the labels without Docker's stack and image labels."""
     labels = text_map(spec, "Labels")
     return {key: value for key, value in labels.items() if key not in (STACK_LABEL, IMAGE_LABEL)}
 
 
-def _nanos(source: Json, name: str) -> str | None:
+def _compose_duration(source: Json, name: str) -> str | None:
     """Return a duration as Compose writes it."""
     duration_ns = whole(source, name)
     return None if duration_ns is None else f"{duration_ns}ns"
 
 
-def _told(values: Mapping[str, Any]) -> Json:
-    """Return what says something: Go writes zeros where nothing was said."""
+def _drop_empty(values: Mapping[str, Any]) -> Json:
+    """Drop empty fields; Go sends zero values for unset ones."""
     return {key: value for key, value in values.items() if value not in (None, "", [], {})}

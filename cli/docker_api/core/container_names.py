@@ -1,7 +1,7 @@
-"""Lets `docker ps --filter name=shop_web` find containers of tasks by the names they have in Swarm.
+"""Rewrites `docker ps --filter name=shop_web` so that Swarm-style names match dray's containers.
 
-There a container is called `shop_web.1.TASK`, here `dray-shop-web-1-TASK-ATTEMPT`. The engine takes
-each name of a filter for a regular expression, and lists what matches any of them.
+Swarm names a container `shop_web.1.TASK`, dray `dray-shop-web-1-TASK-ATTEMPT`. The engine treats
+each name filter as a regular expression and lists the containers that match any of them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _AFTER_SERVICE: Final = "-[0-9]+-[a-z2-7]{10}-[0-9]+$"
 
 
 def with_task_names(uri: str) -> str:
-    """Return a request for containers that also asks for dray's names; any other one as it is."""
+    """Add dray's name patterns to a container list request; return other URIs unchanged."""
     path, _, text = uri.partition("?")
     if not _LIST.fullmatch(path):
         return uri
@@ -33,23 +33,25 @@ def with_task_names(uri: str) -> str:
         filters = parse_filters(query.get("filters", ""))
     except InvalidRequest:
         return uri  # the engine says what is wrong
-    added = {pattern for name in filters.get("name", ()) if (pattern := _pattern(name))}
+    added = {pattern for name in filters.get("name", ()) if (pattern := _translate_pattern(name))}
     if not added:
         return uri
-    asked = {**filters, "name": filters["name"] | added}
-    query["filters"] = json.dumps({key: dict.fromkeys(sorted(asked[key]), True) for key in asked})
+    extended = {**filters, "name": filters["name"] | added}
+    query["filters"] = json.dumps(
+        {key: dict.fromkeys(sorted(extended[key]), True) for key in extended}
+    )
     return f"{path}?{urlencode(query)}"
 
 
-def _pattern(asked: str) -> str:
-    """Return what matches dray's names where `asked` matches Swarm's; empty: it needs no other."""
-    found = _NAME.fullmatch(asked)
-    if found is None:
+def _translate_pattern(name_filter: str) -> str:
+    """Translate a filter for Swarm's names into one for dray's; empty if none is needed."""
+    matched = _NAME.fullmatch(name_filter)
+    if matched is None:
         return ""
-    name, end = found["name"].lower(), ""
+    name, end = matched["name"].lower(), ""
     if name.endswith("\\.") and not re.search(r"\.[0-9]+\\\.$", name):  # the whole service's name
         name, end = name.removesuffix("\\."), _AFTER_SERVICE
     pattern = _SEPARATOR.sub("[-_]", name) + end
-    if found["start"]:
+    if matched["start"]:
         return f"^/?dray-({NO_STACK}-)?{pattern}"
-    return "" if pattern == asked else f"^/?dray-.*{pattern}"
+    return "" if pattern == name_filter else f"^/?dray-.*{pattern}"

@@ -1,4 +1,4 @@
-"""Finds objects as Docker's API does: by id, name or the beginning of an id, and by filters."""
+"""Looks up and filters objects as Docker's API does: by id, name, id prefix or `filters`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["Entry", "Filters", "find", "parse_filters", "select"]
 Filters: TypeAlias = Mapping[str, frozenset[str]]
 """The values of each filter; an object matches one if it matches any of its values."""
 
-_SHOWN_MAX: Final = 100
+_ECHO_LENGTH_MAX: Final = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,66 +35,75 @@ class Entry:
     traits: Mapping[str, str | Mapping[str, str]] = field(default_factory=dict)
 
 
-_Match: TypeAlias = Callable[[Entry, str, frozenset[str]], bool]
+_Matcher: TypeAlias = Callable[[Entry, str, frozenset[str]], bool]
 
 
-def _prefix(entry: Entry, key: str, values: frozenset[str]) -> bool:
-    own = entry.id if key == "id" else entry.name
-    return any(own.startswith(value) for value in values)
+def _match_prefix(entry: Entry, key: str, values: frozenset[str]) -> bool:
+    identifier = entry.id if key == "id" else entry.name
+    return any(identifier.startswith(value) for value in values)
 
 
-def _exact(entry: Entry, key: str, values: frozenset[str]) -> bool:
+def _match_exact(entry: Entry, key: str, values: frozenset[str]) -> bool:
     return entry.traits.get(key) in values
 
 
-def _name(entry: Entry, _: str, values: frozenset[str]) -> bool:
+def _match_name(entry: Entry, _: str, values: frozenset[str]) -> bool:
     return entry.name in values
 
 
-def _labels(entry: Entry, key: str, values: frozenset[str]) -> bool:
+def _match_labels(entry: Entry, key: str, values: frozenset[str]) -> bool:
     """Return whether all labels are there; one without a value may have any."""
-    own = entry.traits.get(key)
-    assert isinstance(own, Mapping)
+    labels = entry.traits.get(key)
+    assert isinstance(labels, Mapping)
     for value in values:
         name, equals, wanted = value.partition("=")
-        if name not in own or (equals and wanted and own[name] != wanted):
+        if name not in labels or (equals and wanted and labels[name] != wanted):
             return False
     return True
 
 
-def _part(entry: Entry, key: str, values: frozenset[str]) -> bool:
+def _match_substring(entry: Entry, key: str, values: frozenset[str]) -> bool:
     """Return whether a value occurs in the id or name; ^ and $ stand for its ends."""
-    own = f"^{entry.id if key == 'id' else entry.name}$"
-    return any(value in own for value in values)
+    anchored = f"^{entry.id if key == 'id' else entry.name}$"
+    return any(value in anchored for value in values)
 
 
-_COMMON: Final[Mapping[str, _Match]] = {"id": _prefix, "name": _prefix, "label": _labels}
+_COMMON_FILTERS: Final[Mapping[str, _Matcher]] = {
+    "id": _match_prefix,
+    "name": _match_prefix,
+    "label": _match_labels,
+}
 
 # What each kind of object can be filtered by; other filters are refused, as Docker does.
-_FILTERS: Final[Mapping[str, Mapping[str, _Match]]] = {
-    "node": {**_COMMON, "node.label": _labels, "role": _exact, "membership": _exact},
-    "service": {**_COMMON, "mode": _exact, "runtime": _exact},
-    "task": {
-        **_COMMON,
-        "service": _exact,
-        "node": _exact,
-        "desired-state": _exact,
-        "runtime": _exact,
-        "_up-to-date": _exact,
+_FILTERS: Final[Mapping[str, Mapping[str, _Matcher]]] = {
+    "node": {
+        **_COMMON_FILTERS,
+        "node.label": _match_labels,
+        "role": _match_exact,
+        "membership": _match_exact,
     },
-    "secret": {**_COMMON, "names": _name},
-    "config": _COMMON,
+    "service": {**_COMMON_FILTERS, "mode": _match_exact, "runtime": _match_exact},
+    "task": {
+        **_COMMON_FILTERS,
+        "service": _match_exact,
+        "node": _match_exact,
+        "desired-state": _match_exact,
+        "runtime": _match_exact,
+        "_up-to-date": _match_exact,
+    },
+    "secret": {**_COMMON_FILTERS, "names": _match_name},
+    "config": _COMMON_FILTERS,
     "network": {
-        "id": _part,
-        "name": _part,
-        "label": _labels,
-        "driver": _exact,
-        "scope": _exact,
-        "type": _exact,
-        "dangling": _exact,
+        "id": _match_substring,
+        "name": _match_substring,
+        "label": _match_labels,
+        "driver": _match_exact,
+        "scope": _match_exact,
+        "type": _match_exact,
+        "dangling": _match_exact,
     },
 }
-_SAME: Final = {"1": "true", "0": "false"}
+_BOOLEAN_ALIASES: Final = {"1": "true", "0": "false"}
 
 
 def parse_filters(text: str) -> Filters:
@@ -106,12 +115,12 @@ def parse_filters(text: str) -> Filters:
     if not text:
         return {}
     try:
-        found = parsed(text)
+        decoded = parsed(text)
     except ValueError:
-        found = None
-    if not isinstance(found, dict) or not all(map(_is_values, found.values())):
-        raise InvalidRequest(f"invalid filter {text[:_SHOWN_MAX]!r}")
-    return {key: frozenset(values) for key, values in found.items() if values}
+        decoded = None
+    if not isinstance(decoded, dict) or not all(map(_is_values, decoded.values())):
+        raise InvalidRequest(f"invalid filter {text[:_ECHO_LENGTH_MAX]!r}")
+    return {key: frozenset(values) for key, values in decoded.items() if values}
 
 
 def _is_values(values: Any) -> bool:
@@ -133,10 +142,11 @@ def select(kind: str, entries: Iterable[Entry], filters: Filters) -> list[Entry]
     for key in filters:
         if key not in known:
             raise InvalidRequest(
-                f"invalid filter '{key[:_SHOWN_MAX]}'", hint=f"one of {', '.join(sorted(known))}"
+                f"invalid filter '{key[:_ECHO_LENGTH_MAX]}'",
+                hint=f"one of {', '.join(sorted(known))}",
             )
-    told = {
-        key: frozenset(_SAME.get(value, value) for value in values)
+    normalized = {
+        key: frozenset(_BOOLEAN_ALIASES.get(value, value) for value in values)
         if key in ("_up-to-date", "dangling")
         else values
         for key, values in filters.items()
@@ -144,7 +154,7 @@ def select(kind: str, entries: Iterable[Entry], filters: Filters) -> list[Entry]
     return [
         entry
         for entry in entries
-        if all(known[key](entry, key, values) for key, values in told.items())
+        if all(known[key](entry, key, values) for key, values in normalized.items())
     ]
 
 
@@ -155,13 +165,13 @@ def find(kind: str, entries: Sequence[Entry], term: str) -> Entry:
         NotFound: There is none.
         InvalidRequest: There are several.
     """
-    for found in (
+    for matches in (
         [entry for entry in entries if entry.id == term],
         [entry for entry in entries if entry.name == term],
         [entry for entry in entries if term and entry.id.startswith(term)],
     ):
-        if len(found) > 1:
-            raise InvalidRequest(f"{kind} {term} is ambiguous: {len(found)} match")
-        if found:
-            return found[0]
-    raise NotFound(f"{kind} {term[:_SHOWN_MAX]} not found")
+        if len(matches) > 1:
+            raise InvalidRequest(f"{kind} {term} is ambiguous: {len(matches)} match")
+        if matches:
+            return matches[0]
+    raise NotFound(f"{kind} {term[:_ECHO_LENGTH_MAX]} not found")

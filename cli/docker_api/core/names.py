@@ -1,7 +1,7 @@
-"""Names and ids of dray's services and what they use, as Docker's API has them.
+"""Maps dray's services and resources to their names and ids in Docker's API.
 
-A service `web` of the project `shop` is the service `shop_web` of the stack `shop`. Services that
-belong to no stack are those of the project `no-stack`, under their own name.
+The service `web` of the project `shop` is the service `shop_web` of the stack `shop`. Services
+without a stack belong to the project `no-stack` and keep their plain name.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ _Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
 
 
 def stack_labels(project: str, labels: StringMap) -> dict[str, str]:
-    """Return labels of something of a project, with the one that names its stack."""
+    """Return an object's labels plus the stack label of its project."""
     return dict(labels) | ({} if project == NO_STACK else {STACK_LABEL: project})
 
 
 @dataclass(frozen=True, slots=True)
 class ProjectNames:
-    """What the services of a project refer to, by key.
+    """A project's networks, volumes, configs and secrets, by Compose key.
 
     Attributes:
         project: Its name.
@@ -57,7 +57,7 @@ class ProjectNames:
 
     @classmethod
     def of(cls, spec: ProjectSpec) -> ProjectNames:
-        """Return those of a project."""
+        """Index the resources of a project."""
         return cls(
             spec.name,
             _by_key(spec.networks),
@@ -68,34 +68,34 @@ class ProjectNames:
 
     def network(self, key: str) -> str:
         """Return the full name of a network."""
-        found = self.networks.get(key)
-        return found.name if found else f"{self.project}_{key}"
+        spec = self.networks.get(key)
+        return spec.name if spec else f"{self.project}_{key}"
 
     def volume(self, key: str) -> str:
         """Return the name of a Docker volume."""
-        found = self.volumes.get(key)
-        return found.name if found else f"{self.project}_{key}"
+        spec = self.volumes.get(key)
+        return spec.name if spec else f"{self.project}_{key}"
 
     def config(self, key: str) -> str:
         """Return the full name of a config."""
-        found = self.configs.get(key)
-        return found.name if found else f"{self.project}_{key}"
+        spec = self.configs.get(key)
+        return spec.name if spec else f"{self.project}_{key}"
 
     def secret(self, key: str) -> str:
         """Return the full name of a secret."""
-        found = self.secrets.get(key)
-        return found.name if found else f"{self.project}_{key}"
+        spec = self.secrets.get(key)
+        return spec.name if spec else f"{self.project}_{key}"
 
 
 def known_names(projects: Iterable[ProjectSpec]) -> dict[str, dict[str, str]]:
     """Return the full names of what projects have made, by id and by name, for each section."""
-    found: dict[str, dict[str, str]] = {"networks": {}, "configs": {}, "secrets": {}}
+    by_section: dict[str, dict[str, str]] = {"networks": {}, "configs": {}, "secrets": {}}
     for project in projects:
-        for section, names in found.items():
+        for section, names in by_section.items():
             for entry in getattr(project, section):
                 if not entry.external:
                     names[entry.name] = names[object_id(section[:-1], entry.name)] = entry.name
-    return found
+    return by_section
 
 
 def _by_key(entries: Iterable[_Entry]) -> dict[str, _Entry]:

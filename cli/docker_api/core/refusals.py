@@ -1,4 +1,4 @@
-"""Says in the words of Docker's API why a call was not carried out."""
+"""Maps dray's error codes to the HTTP statuses of Docker's API."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads values of a request; what has another type than the API says is refused by its name."""
+"""Reads typed fields from a JSON request body, and rejects a field of the wrong type by name."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from dray.errors import InvalidRequest
 
 __all__ = ["Fields", "json_of", "parsed", "part", "parts", "text", "text_map", "texts", "whole"]
 
-_WORDS: Final = {dict: "an object", list: "a list", str: "a text", int: "a whole number"}
+_TYPE_NAMES: Final = {dict: "an object", list: "a list", str: "a text", int: "a whole number"}
 _T = TypeVar("_T")
 
 
@@ -36,13 +36,13 @@ def parsed(source: str | bytes, objects: type[dict[str, Any]] = dict) -> Any:
         ValueError: It is not JSON, is nested too deep, or holds what is not text.
     """
     try:
-        found = json.loads(source, object_pairs_hook=objects)
-        json.dumps(found, ensure_ascii=False).encode()
+        value = json.loads(source, object_pairs_hook=objects)
+        json.dumps(value, ensure_ascii=False).encode()
     except RecursionError:
         raise ValueError("it is nested too deep") from None
     except UnicodeEncodeError:
         raise ValueError("it contains half of a surrogate pair, which is not text") from None
-    return found
+    return value
 
 
 def json_of(body: bytes) -> Json:
@@ -52,49 +52,57 @@ def json_of(body: bytes) -> Json:
         InvalidRequest: It holds none.
     """
     try:
-        found = parsed(body, Fields)
+        value = parsed(body, Fields)
     except ValueError as error:
         raise InvalidRequest(f"the request is not JSON: {error}") from error
-    return _checked(found, "the request", dict)
+    return _check_type(value, "the request", dict)
 
 
 def part(source: Json, name: str) -> Json:
     """Return an object; one that is missing or null is empty."""
-    found: Json = _typed(source, name, dict) or {}
-    return found
+    value: Json = _get_typed(source, name, dict) or {}
+    return value
 
 
 def parts(source: Json, name: str) -> list[Json]:
     """Return a list of objects."""
-    return [_checked(each, f"an item of {name}", dict) for each in _typed(source, name, list) or ()]
+    return [
+        _check_type(item, f"an item of {name}", dict)
+        for item in _get_typed(source, name, list) or ()
+    ]
 
 
 def text(source: Json, name: str) -> str:
-    """Return a text; one that is missing is empty."""
-    return _typed(source, name, str) or ""
+    """Return a string field; empty if it is missing."""
+    return _get_typed(source, name, str) or ""
 
 
 def texts(source: Json, name: str) -> list[str]:
-    """Return a list of texts."""
-    return [_checked(each, f"an item of {name}", str) for each in _typed(source, name, list) or ()]
+    """Return a list of strings."""
+    return [
+        _check_type(item, f"an item of {name}", str)
+        for item in _get_typed(source, name, list) or ()
+    ]
 
 
 def text_map(source: Json, name: str) -> dict[str, str]:
-    """Return an object of texts."""
-    return {key: _checked(each, f"{name}.{key}", str) for key, each in part(source, name).items()}
+    """Return a map of strings."""
+    return {
+        key: _check_type(value, f"{name}.{key}", str) for key, value in part(source, name).items()
+    }
 
 
 def whole(source: Json, name: str) -> int | None:
-    """Return a whole number, if there is one."""
-    return _typed(source, name, int)
+    """Return an integer field; None if it is missing."""
+    return _get_typed(source, name, int)
 
 
-def _typed(source: Json, name: str, kind: type[_T]) -> _T | None:
-    found = source.get(name)
-    return None if found is None else _checked(found, name, kind)
+def _get_typed(source: Json, name: str, kind: type[_T]) -> _T | None:
+    value = source.get(name)
+    return None if value is None else _check_type(value, name, kind)
 
 
-def _checked(found: Any, name: str, kind: type[_T]) -> _T:
-    if not isinstance(found, kind) or isinstance(found, bool):
-        raise InvalidRequest(f"{name[:100]} is not {_WORDS[kind]}")
-    return found
+def _check_type(value: Any, name: str, kind: type[_T]) -> _T:
+    if not isinstance(value, kind) or isinstance(value, bool):
+        raise InvalidRequest(f"{name[:100]} is not {_TYPE_NAMES[kind]}")
+    return value

@@ -1,4 +1,4 @@
-"""Decides who answers a call of Docker's API: the cluster, this machine's engine, or nobody yet."""
+"""Routes a Docker API request to the cluster or the local engine, or marks it unsupported."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["Call", "Target", "target_of"]
 
 
 class Call(enum.Enum):
-    """A call that the cluster answers, alone or together with the engine."""
+    """An endpoint that the cluster serves, alone or together with the engine."""
 
     PING = "ping"
     VERSION = "version"
@@ -53,8 +53,8 @@ class Call(enum.Enum):
     CONFIG_REMOVE = "config remove"
 
 
-# Method, path, and the call; or a text: what to use instead of one that there is not. The first row
-# that matches wins, and what is in none is the engine's.
+# Method, path, and the call; or, for an unsupported endpoint, a hint on what to use instead. The
+# first matching row wins, and unmatched requests go to the engine.
 _ROUTES: Final[tuple[tuple[str, str, Call | str], ...]] = (
     ("GET", "/_ping", Call.PING),
     ("HEAD", "/_ping", Call.PING),
@@ -99,31 +99,31 @@ _ROUTES: Final[tuple[tuple[str, str, Call | str], ...]] = (
     ("DELETE", "/configs/{}", Call.CONFIG_REMOVE),
 )
 _VERSION: Final = re.compile(r"/v([0-9]{1,3})\.([0-9]{1,3})(?=/)")
-_NEWEST: Final = (1, 999)  # without a version the newest one is meant
+_LATEST_VERSION: Final = (1, 999)  # without a version the newest one is meant
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Who answers a request.
+    """The result of routing a request.
 
     Attributes:
-        call: The cluster's call; None: it has none.
-        instead: What to use in place of a call that there is not; empty: it is the engine's.
-        name: The object that the path names; empty: none.
-        version: Version of the API that is spoken.
-        query: The query's values; of several with one name the last.
-        uri: Path and query as they were sent.
+        call: The cluster's endpoint; None if the cluster does not serve it.
+        instead: The hint for an unsupported endpoint; empty if the engine serves it.
+        name: The object named in the path; empty if none.
+        version: The requested API version.
+        query: The query parameters; the last of repeated ones wins.
+        uri: The path and query as sent.
     """
 
     call: Call | None = None
     instead: str = ""
     name: str = ""
-    version: tuple[int, int] = _NEWEST
+    version: tuple[int, int] = _LATEST_VERSION
     query: Mapping[str, str] = field(default_factory=dict)
     uri: str = ""
 
     def is_set(self, name: str) -> bool:
-        """Return whether a switch of the query is on, as Docker reads it."""
+        """Return whether a boolean query parameter is true, by Docker's rules."""
         return self.value(name).lower() not in ("", "0", "no", "false", "none")
 
     def value(self, name: str) -> str:
@@ -138,43 +138,43 @@ class Target:
         """
         text = self.value(name)
         try:
-            found = float(text or "0")
+            seconds = float(text or "0")
         except ValueError:
-            found = math.nan
-        if not math.isfinite(found):
+            seconds = math.nan
+        if not math.isfinite(seconds):
             raise InvalidRequest(f"invalid value for '{name}': {text[:100]!r}")
-        return found or None
+        return seconds or None
 
 
 def target_of(method: str, uri: str) -> Target:
-    """Return who answers a request.
+    """Route a request.
 
     Args:
         method: "GET" …
         uri: Path and query, with or without a version before them.
     """
     parts = urlsplit(uri)
-    path, version = parts.path, _NEWEST
+    path, version = parts.path, _LATEST_VERSION
     if match := _VERSION.match(path):
         version = (int(match[1]), int(match[2]))
         path = path[match.end() :]
     words = path.split("/")
-    for own_method, pattern, answer in _ROUTES:
-        if own_method == method and (name := _named(pattern.split("/"), words)) is not None:
+    for route_method, pattern, handler in _ROUTES:
+        if route_method == method and (name := _match_path(pattern.split("/"), words)) is not None:
             query = dict(parse_qsl(parts.query, keep_blank_values=True))
-            call, instead = (answer, "") if isinstance(answer, Call) else (None, answer)
+            call, instead = (handler, "") if isinstance(handler, Call) else (None, handler)
             return Target(call, instead, unquote(name), version, query, uri)
     return Target(version=version, uri=uri)
 
 
-def _named(pattern: list[str], words: list[str]) -> str | None:
-    """Return the name in a path, empty without one; None: it is another path."""
+def _match_path(pattern: list[str], words: list[str]) -> str | None:
+    """Match a path; return the object name in it, empty if it has none, None on mismatch."""
     if len(pattern) != len(words):
         return None
     name = ""
-    for own, word in zip(pattern, words, strict=True):
-        if own == "{}" and word:
+    for expected, word in zip(pattern, words, strict=True):
+        if expected == "{}" and word:
             name = word
-        elif own != word:
+        elif expected != word:
             return None
     return name

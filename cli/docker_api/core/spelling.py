@@ -1,8 +1,9 @@
-"""Tells a service without a stack as it was sent, where dray stores only what it means.
+"""Reproduces a stackless service's spec as the client sent it, although dray normalizes it.
 
-Swarm returns the very texts that it got, and no field that was left out. Terraform and Ansible take
-any other answer for a change, at every run. So what was sent in another way than it would be told
-is noted in a label of the service. A note applies only while the service still means the same.
+Swarm returns the exact strings that it received and omits fields that were not sent. Terraform and
+Ansible treat any other response as a change, on every run. So the differences from dray's
+normalized form are recorded in a service label. A recorded spelling applies only while it still
+means the same as the stored value.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from dray.cli.docker_api.core.values import Json
 __all__ = ["SPELLING_LABEL", "as_sent", "note_of"]
 
 SPELLING_LABEL: Final = "docker-api.dray.spelling"
-_POLICY: Final = {
+_DEFAULT_UPDATE_CONFIG: Final = {
     "Parallelism": 1,
     "Delay": 0,
     "FailureAction": "pause",
@@ -28,8 +29,8 @@ _POLICY: Final = {
     "Order": "stop-first",
 }
 _DEFAULTS: Final[Mapping[str, Any]] = {
-    "UpdateConfig": _POLICY,
-    "RollbackConfig": _POLICY,
+    "UpdateConfig": _DEFAULT_UPDATE_CONFIG,
+    "RollbackConfig": _DEFAULT_UPDATE_CONFIG,
     "TaskTemplate.RestartPolicy.Window": 0,
     "TaskTemplate.Resources.Limits": {},
     "TaskTemplate.Resources.Reservations": {},
@@ -39,58 +40,65 @@ _DEFAULTS: Final[Mapping[str, Any]] = {
         "NoNewPrivileges": False,
     },
 }
-"""What is told only if it was sent, or is another value."""
-_MEANING: Final[Mapping[str, Callable[[str], str]]] = {
-    "Constraints": lambda each: "".join(each.split()).lower(),
-    "Configs": lambda each: posixpath.join("/", each),
-    "Secrets": lambda each: posixpath.join("/run/secrets", each),
+"""Defaults that are returned only if the client sent them."""
+_NORMALIZERS: Final[Mapping[str, Callable[[str], str]]] = {
+    "Constraints": lambda constraint: "".join(constraint.split()).lower(),
+    "Configs": lambda path: posixpath.join("/", path),
+    "Secrets": lambda path: posixpath.join("/run/secrets", path),
 }
-"""By kind of text: what is the same for two that are spelled in other ways."""
+"""For each kind of string, a function that maps equivalent spellings to the same value."""
 
 
 def note_of(sent: Json, told: Json) -> str:
-    """Return the value of the label; empty: none is needed.
+    """Return the value of the spelling label; empty if none is needed.
 
     Args:
-        sent: The `ServiceSpec` of the request.
-        told: The same as dray tells it, with all defaults.
+        sent: The request's `ServiceSpec`.
+        told: dray's normalized form of it, with all defaults.
     """
     note = {
-        kind: sorted(set(_texts(sent, kind)).difference(_texts(told, kind))) for kind in _MEANING
+        kind: sorted(set(_spelled_strings(sent, kind)).difference(_spelled_strings(told, kind)))
+        for kind in _NORMALIZERS
     }
-    note["defaults"] = [path for path in _at_default(told) if _value(sent, path) is not None]
-    kept = {kind: found for kind, found in note.items() if found}
+    note["defaults"] = [
+        path for path in _paths_at_default(told) if _get_path(sent, path) is not None
+    ]
+    kept = {kind: values for kind, values in note.items() if values}
     return json.dumps(kept, ensure_ascii=False) if kept else ""
 
 
 def as_sent(told: Json, label: str, *, with_defaults: bool) -> Json:
-    """Return a `ServiceSpec` as it was sent.
+    """Return a `ServiceSpec` as the client sent it.
 
     Args:
-        told: As dray tells it, with all defaults.
-        label: What `note_of` returned.
-        with_defaults: Keep those that were not sent.
+        told: dray's normalized form, with all defaults.
+        label: The result of `note_of`.
+        with_defaults: Keep the defaults that were not sent.
     """
-    note, found = _read(label), copy.deepcopy(told)
-    for path in () if with_defaults else _at_default(told):
+    note, restored = _parse_label(label), copy.deepcopy(told)
+    for path in () if with_defaults else _paths_at_default(told):
         if path not in note.get("defaults", ()):
-            folder, _, last = path.rpartition(".")
-            del (_value(found, folder) if folder else found)[last]
-    sent = {(kind, _MEANING[kind](each)): each for kind in _MEANING for each in note.get(kind, ())}
+            parent, _, last = path.rpartition(".")
+            del (_get_path(restored, parent) if parent else restored)[last]
+    sent = {
+        (kind, _NORMALIZERS[kind](each)): each
+        for kind in _NORMALIZERS
+        for each in note.get(kind, ())
+    }
 
     def spelled(kind: str, own: str) -> str:
-        return sent.get((kind, _MEANING[kind](own)), own)
+        return sent.get((kind, _NORMALIZERS[kind](own)), own)
 
-    task = found["TaskTemplate"]
+    task = restored["TaskTemplate"]
     if constraints := task.get("Placement", {}).get("Constraints"):
-        constraints[:] = [spelled("Constraints", each) for each in constraints]
+        constraints[:] = [spelled("Constraints", constraint) for constraint in constraints]
     for kind in ("Configs", "Secrets"):
         for each in task["ContainerSpec"].get(kind, ()):
             each["File"]["Name"] = spelled(kind, each["File"]["Name"])
-    return found
+    return restored
 
 
-def _texts(spec: Json, kind: str) -> Iterator[str]:
+def _spelled_strings(spec: Json, kind: str) -> Iterator[str]:
     task = part(spec, "TaskTemplate")
     if kind == "Constraints":
         yield from texts(part(task, "Placement"), kind)
@@ -99,25 +107,25 @@ def _texts(spec: Json, kind: str) -> Iterator[str]:
             yield text(part(each, "File"), "Name")
 
 
-def _at_default(told: Json) -> list[str]:
-    return [path for path, default in _DEFAULTS.items() if _value(told, path) == default]
+def _paths_at_default(spec: Json) -> list[str]:
+    return [path for path, default in _DEFAULTS.items() if _get_path(spec, path) == default]
 
 
-def _value(spec: Json, path: str) -> Any:
-    found: Any = spec
+def _get_path(spec: Json, path: str) -> Any:
+    value: Any = spec
     for name in path.split("."):
-        found = found.get(name) if isinstance(found, dict) else None
-    return found
+        value = value.get(name) if isinstance(value, dict) else None
+    return value
 
 
-def _read(label: str) -> dict[str, list[str]]:
-    """Return a note; an empty one if somebody has written something else into the label."""
+def _parse_label(label: str) -> dict[str, list[str]]:
+    """Parse the spelling label, ignoring anything malformed in it."""
     try:
         note = parsed(label)
     except ValueError:
         return {}
     return {
-        kind: [each for each in found if isinstance(each, str)]
-        for kind, found in (note.items() if isinstance(note, dict) else ())
-        if isinstance(found, list)
+        kind: [value for value in values if isinstance(value, str)]
+        for kind, values in (note.items() if isinstance(note, dict) else ())
+        if isinstance(values, list)
     }

@@ -1,4 +1,4 @@
-"""Writes times, durations and ids as Docker's API has them."""
+"""Formats timestamps, durations and ids for Docker's API."""
 
 from __future__ import annotations
 
@@ -30,6 +30,6 @@ def nanos(duration_s: float) -> int:
 
 
 def object_id(kind: str, name: str) -> str:
-    """Return the id of what has only a name in dray; the same name always has the same one."""
+    """Derive a stable Swarm-style id for an object that has only a name in dray."""
     digest = hashlib.sha256(f"{kind}\0{name}".encode()).digest()
     return base64.b32hexencode(digest).decode().lower()[:_ID_LENGTH]

@@ -1,4 +1,4 @@
-"""Translates a service that somebody creates or updates through Docker's API."""
+"""Turns a Docker API request to create or update a service into a dray service spec."""
 
 from __future__ import annotations
 
@@ -29,17 +29,17 @@ __all__ = ["WantedService", "changed_service", "new_service"]
 
 _PATH: Final = "/request.yaml"
 _PROBLEMS_MAX: Final = 5
-_UNKNOWN: Final = ("", "unknown")  # of what is no image, such as an attestation
+_UNKNOWN: Final = ("", "unknown")  # the platform of non-images, such as attestations
 _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
 class WantedService:
-    """What is asked for.
+    """A requested service.
 
     Attributes:
-        project: The service, and what its project lacks for it.
-        warnings: What of it has no effect.
+        project: The service, plus the resources that its project does not have yet.
+        warnings: The parts of the request that have no effect.
     """
 
     project: ProjectSpec
@@ -51,7 +51,7 @@ class WantedService:
         return self.project.services[0]
 
 
-class _OneFile:
+class _SingleFileSystem:
     """A file system with one file."""
 
     def __init__(self, text: str) -> None:
@@ -80,39 +80,41 @@ def new_service(service: str, spec: Json, names: ProjectNames, known: Known) -> 
     """
     file = ComposeForm(names, known).file(service, spec)
     request = LoadRequest((_PATH,), names.project, allow_ignored=True)
-    loaded = load(request, _OneFile(json.dumps(_literal(file), ensure_ascii=False)))
+    loaded = load(request, _SingleFileSystem(json.dumps(_escape_dollars(file), ensure_ascii=False)))
     if not isinstance(loaded, Loaded):
-        raise _refusal(loaded.problems)
+        raise _problems_error(loaded.problems)
     if loaded.refusals:
-        raise _refusal(loaded.refusals)
-    return WantedService(_lacking(loaded.project, spec, names), tuple(map(_words, loaded.ignored)))
+        raise _problems_error(loaded.refusals)
+    return WantedService(
+        _to_partial_project(loaded.project, spec, names),
+        tuple(map(_format_problem, loaded.ignored)),
+    )
 
 
-def _literal(value: Any) -> Any:
-    """Return a part of a Compose file in which dollar signs are no variables: those are filled in.
-
-    Keys have none.
-    """
+def _escape_dollars(value: Any) -> Any:
+    """Escape dollar signs in values, so that Compose does not interpolate them; keys are safe."""
     match value:
         case str():
             return value.replace("$", "$$")
         case dict():
-            return {key: _literal(each) for key, each in value.items()}
+            return {key: _escape_dollars(item) for key, item in value.items()}
         case list():
-            return [_literal(each) for each in value]
+            return [_escape_dollars(item) for item in value]
         case _:
             return value
 
 
-def _lacking(project: ProjectSpec, spec: Json, names: ProjectNames) -> ProjectSpec:
-    """Return a project with only that beside its service which the stored one lacks."""
+def _to_partial_project(project: ProjectSpec, spec: Json, names: ProjectNames) -> ProjectSpec:
+    """Set the fields that Compose cannot express, and drop resources that are already stored."""
     (service,) = project.services
     task = service.task
-    asked = part(spec, "TaskTemplate")
-    is_alone = not asked.get("Networks") and not spec.get("Networks")
-    if is_alone and task.network_mode is NetworkMode.CLUSTER:  # Compose attaches the default one
+    template = part(spec, "TaskTemplate")
+    has_no_networks = not template.get("Networks") and not spec.get("Networks")
+    if (
+        has_no_networks and task.network_mode is NetworkMode.CLUSTER
+    ):  # Compose attaches the default one
         service = dataclasses.replace(service, task=dataclasses.replace(task, networks=()))
-    if platforms := _platforms(part(asked, "Placement")):
+    if platforms := _platforms(part(template, "Placement")):
         placement = dataclasses.replace(service.placement, platforms=platforms)
         service = dataclasses.replace(service, placement=placement)
     if service.mode.kind is ServiceModeKind.REPLICATED_JOB:
@@ -120,30 +122,32 @@ def _lacking(project: ProjectSpec, spec: Json, names: ProjectNames) -> ProjectSp
         parallel_max = at_once if at_once < completions else 0
         mode = dataclasses.replace(service.mode, parallel_max=parallel_max)
         service = dataclasses.replace(service, mode=mode)
-    if force := whole(asked, "ForceUpdate"):
+    if force := whole(template, "ForceUpdate"):
         service = dataclasses.replace(service, task=dataclasses.replace(service.task, force=force))
     if names.project == NO_STACK and (
         note := note_of(spec, service_spec(service, names, with_defaults=True))
     ):
         labels = string_map({**dict(service.labels), SPELLING_LABEL: note})
         service = dataclasses.replace(service, labels=labels)
-    used = {each.network for each in service.task.networks}
+    used = {network.network for network in service.task.networks}
     return dataclasses.replace(
         project,
         services=(service,),
         networks=tuple(
-            each for each in project.networks if each.key in used and each.key not in names.networks
+            network
+            for network in project.networks
+            if network.key in used and network.key not in names.networks
         ),
-        volumes=tuple(each for each in project.volumes if each.key not in names.volumes),
-        configs=tuple(each for each in project.configs if each.key not in names.configs),
-        secrets=tuple(each for each in project.secrets if each.key not in names.secrets),
+        volumes=tuple(volume for volume in project.volumes if volume.key not in names.volumes),
+        configs=tuple(config for config in project.configs if config.key not in names.configs),
+        secrets=tuple(secret for secret in project.secrets if secret.key not in names.secrets),
     )
 
 
 def _platforms(placement: Json) -> tuple[str, ...]:
-    """Return what an image runs on: `docker` asks its registry, and Compose has no key for it."""
-    told = parts(placement, "Platforms")
-    names = ((text(each, "OS"), text(each, "Architecture")) for each in told)
+    """Return the image's platforms, which `docker` looks up and Compose has no key for."""
+    platforms = parts(placement, "Platforms")
+    names = ((text(platform, "OS"), text(platform, "Architecture")) for platform in platforms)
     return tuple(
         f"{system}/{PROCESSORS.get(processor, processor)}"
         for system, processor in names
@@ -154,45 +158,47 @@ def _platforms(placement: Json) -> tuple[str, ...]:
 def changed_service(
     current: ServiceSpec, spec: Json, names: ProjectNames, known: Known
 ) -> WantedService:
-    """Return a service with what differs between what the API tells of it and what is asked for.
+    """Return the current service with the changes between its API form and the requested spec.
 
-    So everything stays that dray has and Docker has no words for.
+    Settings that Docker's API cannot express are thus preserved.
 
     Raises:
         DrayError: As `new_service`.
     """
     wanted = new_service(current.name, spec, names, known)
-    told = new_service(current.name, service_spec(current, names), names, known)
-    service = _merged(current, told.service, wanted.service)
+    reported = new_service(current.name, service_spec(current, names), names, known)
+    service = _merged(current, reported.service, wanted.service)
     project = dataclasses.replace(wanted.project, services=(service,))
     return dataclasses.replace(wanted, project=project)
 
 
-def _merged(current: _T, told: Any, wanted: Any) -> _T:
-    """Return the current value, changed where what is wanted differs from what was told."""
-    if told == wanted:
+def _merged(current: _T, reported: Any, wanted: Any) -> _T:
+    """Return `current`, changed where the requested value differs from the reported one."""
+    if reported == wanted:
         return current
-    kinds = {type(current), type(told), type(wanted)}
+    kinds = {type(current), type(reported), type(wanted)}
     if len(kinds) == 1 and dataclasses.is_dataclass(current):
         changes = {
             field.name: _merged(
-                getattr(current, field.name), getattr(told, field.name), getattr(wanted, field.name)
+                getattr(current, field.name),
+                getattr(reported, field.name),
+                getattr(wanted, field.name),
             )
             for field in dataclasses.fields(current)
         }
         return dataclasses.replace(current, **changes)  # type: ignore[type-var]
     if kinds == {tuple}:
-        each: Any = (current, told, wanted)
-        now, before, after = each
-        if groups := _told_as(now, before):  # entries are added, removed and sorted
-            own = dict(zip(before, groups, strict=True))
+        versions: Any = (current, reported, wanted)
+        now, before, after = versions
+        if groups := _group_by_reported(now, before):  # entries are added, removed and sorted
+            group_by_entry = dict(zip(before, groups, strict=True))
             is_as_long = len(after) == len(before)
             return tuple(  # type: ignore[return-value]
                 entry
                 for at, new in enumerate(after)
                 for entry in (
-                    own[new]
-                    if new in own
+                    group_by_entry[new]
+                    if new in group_by_entry
                     else [_merged(old, before[at], new) for old in groups[at]]
                     if is_as_long and before[at] not in after
                     else [new]
@@ -202,24 +208,27 @@ def _merged(current: _T, told: Any, wanted: Any) -> _T:
     return changed
 
 
-def _told_as(now: tuple[Any, ...], before: tuple[Any, ...]) -> list[tuple[Any, ...]]:
-    """Return the current entries behind each that was told; nothing: that is not clear."""
+def _group_by_reported(now: tuple[Any, ...], before: tuple[Any, ...]) -> list[tuple[Any, ...]]:
+    """Return the current entries behind each reported one; empty if that is ambiguous."""
     if len(now) == len(before):
-        return [(each,) for each in now]
-    if not all(isinstance(each, PublishedPort) for each in (*now, *before)):
+        return [(entry,) for entry in now]
+    if not all(isinstance(entry, PublishedPort) for entry in (*now, *before)):
         return []
-    return [tuple(each for each in now if _port(each) == _port(told)) for told in before]
+    return [
+        tuple(port for port in now if _api_port_fields(port) == _api_port_fields(reported))
+        for reported in before
+    ]
 
 
-def _port(port: PublishedPort) -> tuple[object, ...]:
-    """Return what the API tells of a port."""
+def _api_port_fields(port: PublishedPort) -> tuple[object, ...]:
+    """Return the fields of a port that the API reports."""
     return port.target, port.published, port.protocol, port.mode, port.name
 
 
-def _refusal(problems: tuple[Problem, ...]) -> InvalidRequest:
-    return InvalidRequest("; ".join(map(_words, problems[:_PROBLEMS_MAX])))
+def _problems_error(problems: tuple[Problem, ...]) -> InvalidRequest:
+    return InvalidRequest("; ".join(map(_format_problem, problems[:_PROBLEMS_MAX])))
 
 
-def _words(problem: Problem) -> str:
-    """Return a problem without its place in a file that nobody has seen."""
+def _format_problem(problem: Problem) -> str:
+    """Format a problem without its position, since the user never saw the generated file."""
     return str(dataclasses.replace(problem, position=None))

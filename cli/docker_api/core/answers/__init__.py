@@ -1,1 +1,1 @@
-"""What the cluster's objects, events and logs look like in Docker's API."""
+"""Builds Docker API responses from the cluster's objects, events and logs."""

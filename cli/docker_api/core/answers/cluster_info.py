@@ -1,4 +1,4 @@
-"""Says what the cluster is, in the API's words for a Swarm: `/info`, `/swarm`, `/version`."""
+"""Builds the `/info`, `/swarm` and `/version` responses, presenting the cluster as a Swarm."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ __all__ = [
 ]
 
 API_VERSION: Final = "1.52"
-"""Newest version of the API that is spoken where there is no engine, which has its own."""
+"""The newest API version that is advertised when no engine is there to report its own."""
 
-_JOIN: Final = "none: run `dray token` on a machine of the cluster, for `dray join`"
+_JOIN_HINT: Final = "none: run `dray token` on a machine of the cluster, for `dray join`"
 
 NO_ENGINE: Final[Json] = {
     "Platform": {"Name": "dray"},
@@ -34,13 +34,13 @@ NO_ENGINE: Final[Json] = {
     "Os": "linux",
     "Arch": "amd64",
 }
-"""What `/version` says where no Docker Engine answers."""
+"""The `/version` response when no Docker Engine responds."""
 
 
 def version_beside(engine: Json) -> Json:
-    """Return what an engine says of its version, with dray among its components."""
-    own = {"Name": "dray", "Version": __version__, "Details": {}}
-    return engine | {"Components": [*(engine.get("Components") or []), own]}
+    """Return an engine's `/version` response with dray added to its components."""
+    component = {"Name": "dray", "Version": __version__, "Details": {}}
+    return engine | {"Components": [*(engine.get("Components") or []), component]}
 
 
 def swarm_info(
@@ -49,33 +49,33 @@ def swarm_info(
     managers: Mapping[NodeId, bool],
     here: str,
 ) -> Json:
-    """Return the part of `/info` about the cluster.
+    """Return the `Swarm` section of `/info`.
 
     Args:
         cluster: The cluster.
         nodes: Its nodes.
-        managers: Those that run a scheduler.
-        here: Name of this machine as a node, if it is one.
+        managers: The nodes that run a scheduler.
+        here: The local node's name, if this host is a node.
     """
     addresses = {
         node.record.node_id: node.info.advertise_address if node.info else "" for node in nodes
     }
-    own = next((node.record.node_id for node in nodes if node.record.name == here), None)
+    local_id = next((node.record.node_id for node in nodes if node.record.name == here), None)
     return {
-        "NodeID": own or "",
-        "NodeAddr": addresses.get(own, "") if own else "",
+        "NodeID": local_id or "",
+        "NodeAddr": addresses.get(local_id, "") if local_id else "",
         "LocalNodeState": "active",
         "ControlAvailable": True,
         "Error": "",
-        "RemoteManagers": [{"NodeID": each, "Addr": addresses[each]} for each in managers],
+        "RemoteManagers": [{"NodeID": node_id, "Addr": addresses[node_id]} for node_id in managers],
         "Nodes": len(nodes),
         "Managers": len(managers),
-        "Cluster": _cluster(cluster),
+        "Cluster": _cluster_json(cluster),
     }
 
 
 def unreachable_info(error: str) -> Json:
-    """Return the part of `/info` about a cluster that does not answer."""
+    """Return the `Swarm` section of `/info` for an unreachable cluster."""
     return {
         "NodeID": "",
         "NodeAddr": "",
@@ -88,10 +88,10 @@ def unreachable_info(error: str) -> Json:
 
 def swarm_inspect(cluster: ClusterRecord) -> Json:
     """Return the cluster as `/swarm` has it."""
-    return _cluster(cluster) | {"JoinTokens": {"Worker": _JOIN, "Manager": _JOIN}}
+    return _cluster_json(cluster) | {"JoinTokens": {"Worker": _JOIN_HINT, "Manager": _JOIN_HINT}}
 
 
-def _cluster(cluster: ClusterRecord) -> Json:
+def _cluster_json(cluster: ClusterRecord) -> Json:
     return {
         "ID": cluster.cluster_id,
         "Version": {"Index": cluster.generation},

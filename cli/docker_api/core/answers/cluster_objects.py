@@ -1,4 +1,4 @@
-"""Lists nodes, networks, secrets and configs of the cluster as Docker's API has them."""
+"""Converts the cluster's nodes, networks, secrets and configs to Docker API objects."""
 
 from __future__ import annotations
 
@@ -45,46 +45,50 @@ _STATES: Final = {
     NodeCondition.UNKNOWN: "unknown",
 }
 PROCESSORS: Final = {"x86_64": "amd64", "aarch64": "arm64", "i686": "386"}
-"""How engines call processors, and images."""
+"""Maps the architecture names that engines report to those that images use."""
 
 NODE_NETWORKS: Final[Mapping[str, Json]] = {
     name: {"Name": name, "Id": name, "Scope": "swarm", "Driver": driver}
     for name, driver in (("host", "host"), ("none", "null"))
 }
-"""What every node has, and services name like a network of the cluster."""
+"""The networks that exist on every node, which services name like cluster networks."""
 
-_ENGINES_WORDS: Final = {image: engine for engine, image in PROCESSORS.items()}
-_CPU_NANOS: Final = 1_000_000  # of a thousandth of a CPU
-_Mounted: TypeAlias = ConfigSpec | SecretSpec
+_ENGINE_ARCHITECTURES: Final = {image: engine for engine, image in PROCESSORS.items()}
+_NANOS_PER_MILLICPU: Final = 1_000_000
+_SecretOrConfig: TypeAlias = ConfigSpec | SecretSpec
 
 
 @dataclass(frozen=True, slots=True)
 class StoredProject:
-    """A project at a glance, and what is stored of it beside its services."""
+    """A project's summary, and its stored spec without the services."""
 
     project: Project
     spec: ProjectSpec
 
 
-def _kept(projects: Iterable[StoredProject]) -> Iterator[StoredProject]:
+def _active_projects(projects: Iterable[StoredProject]) -> Iterator[StoredProject]:
     """Yield the projects that are not being removed."""
-    return (each for each in projects if not each.project.is_removing)
+    return (stored for stored in projects if not stored.project.is_removing)
 
 
 # --- nodes ---
 
 
 def manager_ids(status: GetStatusResponse, nodes: Collection[Node]) -> Mapping[NodeId, bool]:
-    """Return the managers, and whether the scheduler on their machine leads."""
-    leaders = {each.address.host for each in status.schedulers if each.address and each.is_leader}
-    found = {}
+    """Map each manager's node id to whether its scheduler is the leader."""
+    leaders = {
+        scheduler.address.host
+        for scheduler in status.schedulers
+        if scheduler.address and scheduler.is_leader
+    }
+    managers = {}
     for node in nodes:
         if node.record.is_manager:
-            own = {node.info.advertise_address if node.info else "", node.record.name}
-            found[node.record.node_id] = not leaders.isdisjoint(own)
-    if len(nodes) == 1:  # its scheduler was told a name that only it knows
-        found = dict.fromkeys(found, bool(leaders))
-    return found
+            addresses = {node.info.advertise_address if node.info else "", node.record.name}
+            managers[node.record.node_id] = not leaders.isdisjoint(addresses)
+    if len(nodes) == 1:  # its scheduler may advertise a name that matches no node
+        managers = dict.fromkeys(managers, bool(leaders))
+    return managers
 
 
 def nodes(found: Iterable[Node], managers: Mapping[NodeId, bool]) -> list[Entry]:
@@ -94,12 +98,12 @@ def nodes(found: Iterable[Node], managers: Mapping[NodeId, bool]) -> list[Entry]
         found: The nodes.
         managers: Those that run a scheduler, and whether it leads.
     """
-    return [_node(node, managers.get(node.record.node_id)) for node in found]
+    return [_node_entry(node, managers.get(node.record.node_id)) for node in found]
 
 
-def _node(node: Node, leads: bool | None) -> Entry:
+def _node_entry(node: Node, is_leader: bool | None) -> Entry:
     record, info = node.record, node.info
-    role = "worker" if leads is None else "manager"
+    role = "worker" if is_leader is None else "manager"
     address = info.advertise_address if info else ""
     faults = (f"{fault.message}" for fault in node.faults)
     labels = dict(record.labels)
@@ -116,8 +120,8 @@ def _node(node: Node, leads: bool | None) -> Entry:
             "Addr": address,
         },
     }
-    if leads is not None:
-        json["ManagerStatus"] = {"Leader": leads, "Reachability": "reachable", "Addr": address}
+    if is_leader is not None:
+        json["ManagerStatus"] = {"Leader": is_leader, "Reachability": "reachable", "Addr": address}
     traits: dict[str, str | Mapping[str, str]] = {
         "label": {},
         "node.label": labels,
@@ -129,29 +133,29 @@ def _node(node: Node, leads: bool | None) -> Entry:
 
 def _description(node: Node) -> Json:
     info = node.info
-    found: Json = {"Hostname": node.record.name}
+    description: Json = {"Hostname": node.record.name}
     if info is not None:
-        processor = info.platform.architecture
-        found["Platform"] = {
-            "Architecture": _ENGINES_WORDS.get(processor, processor),
+        architecture = info.platform.architecture
+        description["Platform"] = {
+            "Architecture": _ENGINE_ARCHITECTURES.get(architecture, architecture),
             "OS": info.platform.os,
         }
-        found["Resources"] = _resources(info.capacity)
-        found["Engine"] = {
+        description["Resources"] = _resources(info.capacity)
+        description["Engine"] = {
             "EngineVersion": info.engine_version,
             "Labels": dict(info.engine_labels),
             "Plugins": [],
         }
-    return found
+    return description
 
 
 def _resources(capacity: NodeCapacity) -> Json:
     return {
-        "NanoCPUs": capacity.cpu_millis * _CPU_NANOS,
+        "NanoCPUs": capacity.cpu_millis * _NANOS_PER_MILLICPU,
         "MemoryBytes": capacity.memory_bytes,
         "GenericResources": [
-            {"DiscreteResourceSpec": {"Kind": each.kind, "Value": each.quantity}}
-            for each in capacity.generic
+            {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.quantity}}
+            for resource in capacity.generic
         ],
     }
 
@@ -162,15 +166,15 @@ def _resources(capacity: NodeCapacity) -> Json:
 def networks(
     projects: Iterable[StoredProject], cluster: ClusterRecord, used: Collection[str]
 ) -> list[Entry]:
-    """Return the networks that projects have made.
+    """Return the networks that projects define.
 
     Args:
         projects: All projects.
-        cluster: Whose range the addresses are from.
-        used: Full names of networks that services are on.
+        cluster: Supplies the address range.
+        used: The full names of the networks that have services attached.
     """
-    found = []
-    for stored in _kept(projects):
+    entries = []
+    for stored in _active_projects(projects):
         for network in stored.spec.networks:
             if not network.external:
                 json = network_resource(network, stored, cluster)
@@ -181,8 +185,8 @@ def networks(
                     "type": "custom",
                     "dangling": str(network.name not in used).lower(),
                 }
-                found.append(Entry(json["Id"], network.name, json, traits))
-    return found
+                entries.append(Entry(json["Id"], network.name, json, traits))
+    return entries
 
 
 def network_resource(network: NetworkSpec, stored: StoredProject, cluster: ClusterRecord) -> Json:
@@ -212,7 +216,7 @@ def network_resource(network: NetworkSpec, stored: StoredProject, cluster: Clust
 
 
 def swarm_network(name: str, cluster: ClusterRecord) -> Json:
-    """Return a network as tasks have it."""
+    """Return a network in the form used by a task's `NetworksAttachments`."""
     options = {"Driver": {"Name": "default"}, "Configs": [{"Subnet": cluster.range_cidr}]}
     return {
         "ID": object_id("network", name),
@@ -233,44 +237,44 @@ def swarm_network(name: str, cluster: ClusterRecord) -> Json:
 def secrets(projects: Iterable[StoredProject]) -> list[Entry]:
     """Return the secrets that projects have made, without their contents."""
     return [
-        _mounted("secret", each, stored)
-        for stored in _kept(projects)
-        for each in stored.spec.secrets
-        if not each.external
+        _secret_or_config_entry("secret", secret, stored)
+        for stored in _active_projects(projects)
+        for secret in stored.spec.secrets
+        if not secret.external
     ]
 
 
 def configs(projects: Iterable[StoredProject]) -> list[Entry]:
-    """Return the configs that projects have made; lists of the cluster have no contents."""
+    """Return the configs that projects define, without their contents."""
     return [
-        _mounted("config", each, stored)
-        for stored in _kept(projects)
-        for each in stored.spec.configs
-        if not each.external
+        _secret_or_config_entry("config", config, stored)
+        for stored in _active_projects(projects)
+        for config in stored.spec.configs
+        if not config.external
     ]
 
 
 def config_place(projects: Iterable[StoredProject], name: str) -> tuple[str, str]:
     """Return the project that has made a config, and its key there; `configs` has listed it."""
     return next(
-        (stored.spec.name, each.key)
-        for stored in _kept(projects)
-        for each in stored.spec.configs
-        if each.name == name and not each.external
+        (stored.spec.name, config.key)
+        for stored in _active_projects(projects)
+        for config in stored.spec.configs
+        if config.name == name and not config.external
     )
 
 
-def _mounted(kind: str, entry: _Mounted, stored: StoredProject) -> Entry:
+def _secret_or_config_entry(kind: str, entry: _SecretOrConfig, stored: StoredProject) -> Entry:
     labels = stack_labels(stored.spec.name, entry.labels)
     spec: Json = {"Name": entry.name, "Labels": labels}
     if entry.template_driver:
         spec["Templating"] = {"Name": entry.template_driver}
-    own_id = object_id(kind, entry.name)
+    entry_id = object_id(kind, entry.name)
     json = {
-        "ID": own_id,
+        "ID": entry_id,
         "Version": {"Index": stored.project.revision},
         "CreatedAt": timestamp(stored.project.created_unix_s),
         "UpdatedAt": timestamp(stored.project.updated_unix_s),
         "Spec": spec,
     }
-    return Entry(own_id, entry.name, json, {"label": labels})
+    return Entry(entry_id, entry.name, json, {"label": labels})

@@ -1,4 +1,4 @@
-"""Describes a service's container as the API's `ContainerSpec`, field by field."""
+"""Converts a service's container to the Docker API's `ContainerSpec`, field by field."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from dray.model import (
 
 __all__ = ["CONTAINER", "capability", "config_target", "constrained", "secret_target"]
 
-_SECRETS: Final = "/run/secrets/"
+_SECRETS_DIRECTORY: Final = "/run/secrets/"
 _RECURSIVE: Final = {
     "disabled": "NonRecursive",
     "writable": "ReadOnlyNonRecursive",
     "readonly": "ReadOnlyForceRecursive",
 }
-_Reader: TypeAlias = Callable[[ContainerSpec, ProjectNames], Any]
+_FieldGetter: TypeAlias = Callable[[ContainerSpec, ProjectNames], Any]
 
 
 def _environment(container: ContainerSpec, _: ProjectNames) -> list[str]:
     return [
-        each.name if each.value is None else f"{each.name}={each.value}"
-        for each in container.environment
+        variable.name if variable.value is None else f"{variable.name}={variable.value}"
+        for variable in container.environment
     ]
 
 
@@ -41,64 +41,66 @@ def _mounts(container: ContainerSpec, names: ProjectNames) -> list[Json]:
 
 
 def _mount(mount: Mount, names: ProjectNames) -> Json:
-    found: Json = {"Type": mount.kind.name.lower(), "Target": mount.target}
+    fields: Json = {"Type": mount.kind.name.lower(), "Target": mount.target}
     if mount.source:
         is_volume = mount.kind in (MountKind.VOLUME, MountKind.CLUSTER)
-        found["Source"] = names.volume(mount.source) if is_volume else mount.source
+        fields["Source"] = names.volume(mount.source) if is_volume else mount.source
     if mount.read_only:
-        found["ReadOnly"] = True
+        fields["ReadOnly"] = True
     if mount.consistency:
-        found["Consistency"] = mount.consistency
+        fields["Consistency"] = mount.consistency
     options = {
         "BindOptions": _bind_options(mount),
         "VolumeOptions": _volume_options(mount, names),
         "TmpfsOptions": _tmpfs_options(mount),
-        "ImageOptions": _set({"Subpath": mount.image_subpath}),
+        "ImageOptions": _drop_empty({"Subpath": mount.image_subpath}),
     }
-    return found | _set(options)
+    return fields | _drop_empty(options)
 
 
 def _bind_options(mount: Mount) -> Json:
     if mount.kind is not MountKind.BIND or mount.bind is None:
         return {}
-    found: Json = {
+    options: Json = {
         "Propagation": mount.bind.propagation,
         "CreateMountpoint": mount.bind.create_host_path,
     }
     if name := _RECURSIVE.get(mount.bind.recursive):
-        found[name] = True
-    return _set(found)
+        options[name] = True
+    return _drop_empty(options)
 
 
 def _volume_options(mount: Mount, names: ProjectNames) -> Json:
     if mount.kind is not MountKind.VOLUME:
         return {}
     volume = names.volumes.get(mount.source)
-    found: Json = {}
+    fields: Json = {}
     if mount.volume is not None:
-        found = {"NoCopy": mount.volume.nocopy, "Subpath": mount.volume.subpath}
-        found["Labels"] = dict(mount.volume.labels)
+        fields = {"NoCopy": mount.volume.nocopy, "Subpath": mount.volume.subpath}
+        fields["Labels"] = dict(mount.volume.labels)
     if volume is not None and not volume.external:
-        found["Labels"] = stack_labels(names.project, volume.labels)
+        fields["Labels"] = stack_labels(names.project, volume.labels)
         options = dict(volume.driver_opts)
-        found["DriverConfig"] = _set({"Name": volume.driver, "Options": options})
-    return _set(found)
+        fields["DriverConfig"] = _drop_empty({"Name": volume.driver, "Options": options})
+    return _drop_empty(fields)
 
 
 def _tmpfs_options(mount: Mount) -> Json:
     if mount.tmpfs is None:
         return {}
     options = [option.split("=", 1) for option in mount.tmpfs.options]
-    return _set({"SizeBytes": mount.tmpfs.size_bytes, "Mode": mount.tmpfs.mode, "Options": options})
+    return _drop_empty(
+        {"SizeBytes": mount.tmpfs.size_bytes, "Mode": mount.tmpfs.mode, "Options": options}
+    )
 
 
 def _healthcheck(container: ContainerSpec, _: ProjectNames) -> Json | None:
     check = container.healthcheck
     if check is None:
         return None
-    return _set(
+    return _drop_empty(
         {
-            "Test": _test(check),
+            "Test": _healthcheck_test(check),
             "Interval": nanos(check.interval_s or 0),
             "Timeout": nanos(check.timeout_s or 0),
             "StartPeriod": nanos(check.start_period_s or 0),
@@ -108,7 +110,7 @@ def _healthcheck(container: ContainerSpec, _: ProjectNames) -> Json | None:
     )
 
 
-def _test(check: Healthcheck) -> list[str]:
+def _healthcheck_test(check: Healthcheck) -> list[str]:
     match check.kind:
         case HealthcheckKind.INHERIT:
             return []
@@ -121,7 +123,7 @@ def _test(check: Healthcheck) -> list[str]:
 
 
 def _dns(container: ContainerSpec, _: ProjectNames) -> Json:
-    return _set(
+    return _drop_empty(
         {
             "Nameservers": list(container.dns),
             "Search": list(container.dns_search),
@@ -141,41 +143,43 @@ def _file(mount: FileMount, name: str) -> Json:
 
 def secret_target(path: str) -> str:
     """Return where a secret is mounted as the API says it: below /run/secrets, or absolute."""
-    below = path.removeprefix(_SECRETS)
-    return path if "/" in below else below
+    relative = path.removeprefix(_SECRETS_DIRECTORY)
+    return path if "/" in relative else relative
 
 
 def config_target(path: str, *names: str) -> str:
     """Return where a config is mounted as the API says it: by its own name, or absolute."""
-    below = path.removeprefix("/")
-    return below if below in names else path
+    relative = path.removeprefix("/")
+    return relative if relative in names else path
 
 
 def _secrets(container: ContainerSpec, names: ProjectNames) -> list[Json]:
     return [
         {
-            "File": _file(each, secret_target(each.target)),
-            "SecretID": object_id("secret", names.secret(each.source)),
-            "SecretName": names.secret(each.source),
+            "File": _file(secret, secret_target(secret.target)),
+            "SecretID": object_id("secret", names.secret(secret.source)),
+            "SecretName": names.secret(secret.source),
         }
-        for each in container.secrets
+        for secret in container.secrets
     ]
 
 
 def _configs(container: ContainerSpec, names: ProjectNames) -> list[Json]:
     return [
         {
-            "File": _file(each, config_target(each.target, each.source, names.config(each.source))),
-            "ConfigID": object_id("config", names.config(each.source)),
-            "ConfigName": names.config(each.source),
+            "File": _file(
+                config, config_target(config.target, config.source, names.config(config.source))
+            ),
+            "ConfigID": object_id("config", names.config(config.source)),
+            "ConfigName": names.config(config.source),
         }
-        for each in container.configs
+        for config in container.configs
     ]
 
 
 def _privileges(container: ContainerSpec, _: ProjectNames) -> Json:
     options = _security_options(container.security)
-    found: Json = {
+    privileges: Json = {
         "CredentialSpec": None,
         "SELinuxContext": _selinux(options.get("label", [])),
         "NoNewPrivileges": any(
@@ -183,20 +187,20 @@ def _privileges(container: ContainerSpec, _: ProjectNames) -> Json:
         ),
     }
     if "unconfined" in options.get("seccomp", []):
-        found["Seccomp"] = {"Mode": "unconfined"}
+        privileges["Seccomp"] = {"Mode": "unconfined"}
     if "unconfined" in options.get("apparmor", []):
-        found["AppArmor"] = {"Mode": "disabled"}
-    return found
+        privileges["AppArmor"] = {"Mode": "disabled"}
+    return privileges
 
 
 def _security_options(security: Security) -> dict[str, list[str]]:
     """Return the values of each option; older ones are written with a colon."""
-    found: dict[str, list[str]] = {}
+    options: dict[str, list[str]] = {}
     for option in security.security_opt:
         separator = "=" if "=" in option else ":"
         name, _, value = option.partition(separator)
-        found.setdefault(name, []).append(value)
-    return found
+        options.setdefault(name, []).append(value)
+    return options
 
 
 def _selinux(labels: list[str]) -> Json | None:
@@ -204,8 +208,8 @@ def _selinux(labels: list[str]) -> Json | None:
         return None
     context: Json = {"Disable": "disable" in labels}
     for name in ("User", "Role", "Type", "Level"):
-        own = (each for each in labels if each.startswith(f"{name.lower()}:"))
-        context[name] = next(own, ":").partition(":")[2]
+        matches = (label for label in labels if label.startswith(f"{name.lower()}:"))
+        context[name] = next(matches, ":").partition(":")[2]
     return context
 
 
@@ -220,7 +224,7 @@ def constrained(names: Iterable[str]) -> list[str]:
     return sorted(map(capability, names))
 
 
-CONTAINER: Final[Mapping[str, _Reader]] = {
+CONTAINER: Final[Mapping[str, _FieldGetter]] = {
     "Image": lambda spec, _: spec.image.reference,
     "Labels": lambda spec, names: stack_labels(names.project, spec.labels),
     "Command": lambda spec, _: list(spec.entrypoint or ()),
@@ -248,13 +252,14 @@ CONTAINER: Final[Mapping[str, _Reader]] = {
     "CapabilityAdd": lambda spec, _: constrained(spec.security.cap_add),
     "CapabilityDrop": lambda spec, _: constrained(spec.security.cap_drop),
     "Ulimits": lambda spec, _: [
-        {"Name": each.name, "Soft": each.soft, "Hard": each.hard} for each in spec.limits.ulimits
+        {"Name": ulimit.name, "Soft": ulimit.soft, "Hard": ulimit.hard}
+        for ulimit in spec.limits.ulimits
     ],
     "OomScoreAdj": lambda spec, _: spec.limits.oom_score_adj,
 }
-"""Each field that dray has as well, and what it is."""
+"""The getter for each `ContainerSpec` field that dray supports."""
 
 
-def _set(values: Mapping[str, Any]) -> Json:
-    """Return the values that say something."""
+def _drop_empty(values: Mapping[str, Any]) -> Json:
+    """Drop empty and zero values."""
     return {key: value for key, value in values.items() if value}

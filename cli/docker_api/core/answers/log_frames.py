@@ -1,4 +1,4 @@
-"""Writes log lines as Docker's API streams them, and reads such a stream."""
+"""Encodes and decodes the multiplexed log stream of Docker's API."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from dray.views import LogLine, LogStream
 __all__ = ["SYSTEM_ERROR", "LogFormat", "frame", "log_line", "standard_output"]
 
 SYSTEM_ERROR: Final = 3
-"""Number of frames that say why lines are missing; clients end with an error."""
+"""The stream type of frames that report an error; clients fail when they get one."""
 
 
-_NUMBERS: Final = {LogStream.STDOUT: 1, LogStream.STDERR: 2}
+_STREAM_TYPES: Final = {LogStream.STDOUT: 1, LogStream.STDERR: 2}
 _PREFIX: Final = "com.docker.swarm"
 
 
 @dataclass(frozen=True, slots=True)
 class LogFormat:
-    """What is asked for of each line.
+    """The options of a log request.
 
     Attributes:
-        stdout: Lines of the standard output.
-        stderr: Lines of the standard error.
-        has_time: The time before each line.
-        has_details: Where a line comes from before it.
-        is_raw: The container has a terminal: bytes as they are, without frames.
+        stdout: Include standard output.
+        stderr: Include standard error.
+        has_time: Prefix each line with its timestamp.
+        has_details: Prefix each line with its node, service and task ids.
+        is_raw: The container has a TTY, so the stream is not framed.
     """
 
     stdout: bool = True
@@ -40,15 +40,15 @@ class LogFormat:
 
 
 def log_line(line: LogLine, how: LogFormat, node: str, service: str) -> bytes:
-    """Return a line, in a frame that says where it was written; empty: it is not wanted.
+    """Encode one log line as a frame; empty if its stream was not requested.
 
     Args:
         line: The line.
-        how: What is asked for.
-        node: Id of the node that ran the task.
-        service: Id of the service.
+        how: The request's options.
+        node: The id of the node that ran the task.
+        service: The service's id.
     """
-    number = _NUMBERS[line.stream or LogStream.STDOUT]
+    number = _STREAM_TYPES[line.stream or LogStream.STDOUT]
     if not (how.stdout if number == 1 else how.stderr):
         return b""
     parts = []
@@ -64,21 +64,23 @@ def log_line(line: LogLine, how: LogFormat, node: str, service: str) -> bytes:
 
 
 def _details(ids: Mapping[str, str]) -> str:
-    """Return where a line comes from, sorted by name."""
-    return ",".join(f"{_PREFIX}.{name}.id={quote_plus(own_id)}" for name, own_id in ids.items())
+    """Format the ids that `details=1` puts before a line."""
+    return ",".join(
+        f"{_PREFIX}.{name}.id={quote_plus(object_id)}" for name, object_id in ids.items()
+    )
 
 
 def frame(number: int, content: bytes) -> bytes:
-    """Return content behind the eight bytes that say what it is of (1: stdout, 2: stderr)."""
+    """Prefix content with the 8-byte header: stream type (1 stdout, 2 stderr) and length."""
     return bytes((number, 0, 0, 0)) + len(content).to_bytes(4, "big") + content
 
 
 def standard_output(stream: bytes) -> bytes:
-    """Return what frames hold of the standard output."""
-    found, at = bytearray(), 0
-    while at < len(stream):
-        number, length = stream[at], int.from_bytes(stream[at + 4 : at + 8], "big")
-        if number == _NUMBERS[LogStream.STDOUT]:
-            found += stream[at + 8 : at + 8 + length]
-        at += 8 + length
-    return bytes(found)
+    """Return the concatenated stdout frames of a multiplexed stream."""
+    output, offset = bytearray(), 0
+    while offset < len(stream):
+        number, length = stream[offset], int.from_bytes(stream[offset + 4 : offset + 8], "big")
+        if number == _STREAM_TYPES[LogStream.STDOUT]:
+            output += stream[offset + 8 : offset + 8 + length]
+        offset += 8 + length
+    return bytes(output)

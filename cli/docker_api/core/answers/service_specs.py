@@ -1,4 +1,4 @@
-"""Describes what is asked of a service as the API's `ServiceSpec`, field by field."""
+"""Converts a service's spec to the Docker API's `ServiceSpec`, field by field."""
 
 from __future__ import annotations
 
@@ -28,82 +28,86 @@ from dray.model import (
 
 __all__ = ["SERVICE", "endpoint_ports", "service_spec"]
 
-_Reader: TypeAlias = Callable[[ServiceSpec, ProjectNames], Any]
+_FieldGetter: TypeAlias = Callable[[ServiceSpec, ProjectNames], Any]
 _CONDITIONS: Final = {
     RestartCondition.ANY: "any",
     RestartCondition.UNLESS_STOPPED: "any",
     RestartCondition.ON_FAILURE: "on-failure",
     RestartCondition.NONE: "none",
 }
-_CRONJOB: Final = "swarm.cronjob."
-_CPU_NANOS: Final = 1_000_000  # of a thousandth of a CPU
+_CRONJOB_LABEL_PREFIX: Final = "swarm.cronjob."
+_NANOS_PER_MILLICPU: Final = 1_000_000
 
 
 def _labels(spec: ServiceSpec, names: ProjectNames) -> dict[str, str]:
-    found = stack_labels(names.project, spec.labels)
+    labels = stack_labels(names.project, spec.labels)
     if spec.dray.run is not None:  # swarm-cronjob would give it a schedule of its own
-        found = {key: value for key, value in found.items() if not key.startswith(_CRONJOB)}
+        labels = {
+            key: value for key, value in labels.items() if not key.startswith(_CRONJOB_LABEL_PREFIX)
+        }
     if names.project != NO_STACK:
-        found[IMAGE_LABEL] = spec.task.container.image.reference
-    return found
+        labels[IMAGE_LABEL] = spec.task.container.image.reference
+    return labels
 
 
 def _resources(spec: ServiceSpec, _: ProjectNames) -> Json:
     limits, reserved = spec.task.container.limits, spec.task.reservations
     generic = [
-        {"DiscreteResourceSpec": {"Kind": each.kind, "Value": each.quantity}}
-        for each in reserved.generic
+        {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.quantity}}
+        for resource in reserved.generic
     ]
-    found: Json = {
-        "Limits": _set(
+    resources: Json = {
+        "Limits": _drop_empty(
             {
-                "NanoCPUs": (limits.cpu_millis or 0) * _CPU_NANOS,
+                "NanoCPUs": (limits.cpu_millis or 0) * _NANOS_PER_MILLICPU,
                 "MemoryBytes": limits.memory_bytes,
                 "Pids": limits.pids,
             }
         ),
-        "Reservations": _set(
+        "Reservations": _drop_empty(
             {
-                "NanoCPUs": reserved.cpu_millis * _CPU_NANOS,
+                "NanoCPUs": reserved.cpu_millis * _NANOS_PER_MILLICPU,
                 "MemoryBytes": reserved.memory_bytes,
                 "GenericResources": generic,
             }
         ),
     }
     if limits.memory_swap_bytes is not None:
-        swap = limits.memory_swap_bytes  # with the memory, in dray as in a container
-        found["SwapBytes"] = swap if swap < 0 else max(0, swap - (limits.memory_bytes or 0))
+        swap = limits.memory_swap_bytes  # includes memory, as in Docker's HostConfig
+        resources["SwapBytes"] = swap if swap < 0 else max(0, swap - (limits.memory_bytes or 0))
     if limits.memory_swappiness is not None:
-        found["MemorySwappiness"] = limits.memory_swappiness
-    return found
+        resources["MemorySwappiness"] = limits.memory_swappiness
+    return resources
 
 
-def _restart(spec: ServiceSpec, _: ProjectNames) -> Json:
+def _restart_policy(spec: ServiceSpec, _: ProjectNames) -> Json:
     policy = spec.task.restart
-    found: Json = {"Condition": _CONDITIONS[policy.condition], "Delay": nanos(policy.delay_s)}
+    fields: Json = {"Condition": _CONDITIONS[policy.condition], "Delay": nanos(policy.delay_s)}
     if policy.attempts_max is not None:
-        found["MaxAttempts"] = policy.attempts_max
-    return found | {"Window": nanos(policy.window_s)}
+        fields["MaxAttempts"] = policy.attempts_max
+    return fields | {"Window": nanos(policy.window_s)}
 
 
 def _placement(spec: ServiceSpec, names: ProjectNames) -> Json:
     placement = spec.placement
     signs = {ConstraintOp.EQUAL: "==", ConstraintOp.NOT_EQUAL: "!="}
-    # Programs look for the text that they or a file wrote. Files have spaces in it, commands none.
+    # Clients compare the exact text: stack files have spaces around the operator, commands none.
     space = "" if names.project == NO_STACK else " "
-    platforms = (each.split("/") for each in placement.platforms)
-    return _set(
+    platforms = (platform.split("/") for platform in placement.platforms)
+    return _drop_empty(
         {
             "Constraints": [
-                f"{each.key}{space}{signs[each.op]}{space}{each.value}"
-                for each in placement.constraints
+                f"{constraint.key}{space}{signs[constraint.op]}{space}{constraint.value}"
+                for constraint in placement.constraints
             ],
             "Preferences": [
                 {"Spread": {"SpreadDescriptor": each}} for each in placement.spread_over
             ],
             "MaxReplicas": placement.replicas_per_node_max,
             "Platforms": [
-                {"OS": each[0], "Architecture": each[1]} for each in platforms if len(each) > 1
+                {"OS": platform[0], "Architecture": platform[1]}
+                for platform in platforms
+                if len(platform) > 1
             ],
         }
     )
@@ -112,22 +116,24 @@ def _placement(spec: ServiceSpec, names: ProjectNames) -> Json:
 def _networks(spec: ServiceSpec, names: ProjectNames) -> list[Json]:
     if spec.task.network_mode in (NetworkMode.HOST, NetworkMode.NONE):
         return [{"Target": spec.task.network_mode.name.lower()}]
-    own = () if names.project == NO_STACK else (spec.name,)  # `docker stack deploy` adds it
+    default_aliases = (
+        () if names.project == NO_STACK else (spec.name,)
+    )  # `docker stack deploy` adds it
     return [
-        _set(
+        _drop_empty(
             {
-                "Target": object_id("network", names.network(each.network)),
-                "Aliases": [*each.aliases, *own],
-                "DriverOpts": dict(each.driver_opts),
+                "Target": object_id("network", names.network(network.network)),
+                "Aliases": [*network.aliases, *default_aliases],
+                "DriverOpts": dict(network.driver_opts),
             }
         )
-        for each in spec.task.networks
+        for network in spec.task.networks
     ]
 
 
 def _log_driver(spec: ServiceSpec, _: ProjectNames) -> Json:
     logging = spec.task.container.logging
-    return _set({"Name": logging.driver, "Options": dict(logging.options)})
+    return _drop_empty({"Name": logging.driver, "Options": dict(logging.options)})
 
 
 def _mode(spec: ServiceSpec, _: ProjectNames) -> Json:
@@ -144,7 +150,7 @@ def _mode(spec: ServiceSpec, _: ProjectNames) -> Json:
             return {"GlobalJob": {}}
 
 
-def _policy(spec: ServiceSpec, policy: UpdatePolicy) -> Json | None:
+def _update_config(spec: ServiceSpec, policy: UpdatePolicy) -> Json | None:
     if spec.mode.kind in JOB_KINDS:
         return None  # Swarm refuses one
     return {
@@ -158,10 +164,10 @@ def _policy(spec: ServiceSpec, policy: UpdatePolicy) -> Json | None:
 
 
 def endpoint_ports(ports: Iterable[PublishedPort]) -> list[Json]:
-    """Return published ports; one that is open on several addresses is one, since none is told."""
-    found: list[Json] = []
+    """Return published ports; the API has no host address, so those differing in it are merged."""
+    entries: list[Json] = []
     for port in ports:
-        told = _set(
+        entry = _drop_empty(
             {
                 "Name": port.name,
                 "Protocol": port.protocol.name.lower(),
@@ -170,56 +176,62 @@ def endpoint_ports(ports: Iterable[PublishedPort]) -> list[Json]:
                 "PublishMode": port.mode.name.lower(),
             }
         )
-        if told not in found:
-            found.append(told)
-    return found
+        if entry not in entries:
+            entries.append(entry)
+    return entries
 
 
 def _endpoint(spec: ServiceSpec, _: ProjectNames) -> Json:
-    return _set({"Mode": spec.endpoint_mode.name.lower(), "Ports": endpoint_ports(spec.ports)})
+    return _drop_empty(
+        {"Mode": spec.endpoint_mode.name.lower(), "Ports": endpoint_ports(spec.ports)}
+    )
 
 
-def _of_container(name: str) -> _Reader:
+def _container_getter(name: str) -> _FieldGetter:
     return lambda spec, names: CONTAINER[name](spec.task.container, names)
 
 
-SERVICE: Final[Mapping[str, _Reader]] = {
+SERVICE: Final[Mapping[str, _FieldGetter]] = {
     "Name": lambda spec, names: service_name(names.project, spec.name),
     "Labels": _labels,
-    **{f"TaskTemplate.ContainerSpec.{name}": _of_container(name) for name in CONTAINER},
+    **{f"TaskTemplate.ContainerSpec.{name}": _container_getter(name) for name in CONTAINER},
     "TaskTemplate.Resources": _resources,
-    "TaskTemplate.RestartPolicy": _restart,
+    "TaskTemplate.RestartPolicy": _restart_policy,
     "TaskTemplate.Placement": _placement,
     "TaskTemplate.Networks": _networks,
     "TaskTemplate.LogDriver": _log_driver,
     "TaskTemplate.ForceUpdate": lambda spec, _: spec.task.force,
     "TaskTemplate.Runtime": lambda _, __: "container",
     "Mode": _mode,
-    "UpdateConfig": lambda spec, _: _policy(spec, spec.update),
-    "RollbackConfig": lambda spec, _: _policy(spec, spec.rollback),
+    "UpdateConfig": lambda spec, _: _update_config(spec, spec.update),
+    "RollbackConfig": lambda spec, _: _update_config(spec, spec.rollback),
     "EndpointSpec": _endpoint,
 }
-"""Each field that dray has as well, by its path in the API, and what it is."""
+"""The getter for each field that dray supports, by its path in the API."""
 
-_ALWAYS: Final = frozenset({"Labels", "TaskTemplate.ForceUpdate"})  # programs take them for there
+_ALWAYS_PRESENT: Final = frozenset(
+    {"Labels", "TaskTemplate.ForceUpdate"}
+)  # clients assume these exist
 
 
 def service_spec(spec: ServiceSpec, names: ProjectNames, *, with_defaults: bool = False) -> Json:
-    """Return a service as it was asked for; one of a stack is always told `with_defaults`."""
-    found: Json = {}
+    """Return a service's `ServiceSpec`; services of a stack always include the defaults."""
+    api_spec: Json = {}
     for path, read in SERVICE.items():
         value = read(spec, names)
-        if value or path in _ALWAYS:
-            *folders, last = path.split(".")
-            place = found
-            for folder in folders:
-                place = place.setdefault(folder, {})
-            place[last] = value
+        if value or path in _ALWAYS_PRESENT:
+            *parents, last = path.split(".")
+            container = api_spec
+            for parent in parents:
+                container = container.setdefault(parent, {})
+            container[last] = value
     if names.project != NO_STACK:
-        return found
-    return as_sent(found, found["Labels"].pop(SPELLING_LABEL, ""), with_defaults=with_defaults)
+        return api_spec
+    return as_sent(
+        api_spec, api_spec["Labels"].pop(SPELLING_LABEL, ""), with_defaults=with_defaults
+    )
 
 
-def _set(values: Mapping[str, Any]) -> Json:
-    """Return the values that say something."""
+def _drop_empty(values: Mapping[str, Any]) -> Json:
+    """Drop empty and zero values."""
     return {key: value for key, value in values.items() if value}

@@ -1,4 +1,4 @@
-"""Lists services as Docker's API has them: what was asked for, where they answer, how they are."""
+"""Converts services to Docker API objects with their spec, endpoint and status."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dray.views import Rollout, RolloutState, Service, SlotState
 
 __all__ = ["services"]
 
-_UPDATES: Final = {
+_UPDATE_STATES: Final = {
     RolloutState.RUNNING: "updating",
     RolloutState.PAUSED: "paused",
     RolloutState.COMPLETED: "completed",
@@ -40,7 +40,7 @@ def services(
         cluster: Whose ranges their addresses are from.
         with_status: Also how many tasks run.
     """
-    return [_service(each, names_of, cluster, with_status=with_status) for each in found]
+    return [_service(service, names_of, cluster, with_status=with_status) for service in found]
 
 
 def _service(
@@ -53,16 +53,16 @@ def _service(
     record = service.record
     names = names_of(record.project)
     spec = service_spec(record.spec, names)
-    own_id = service_id(record.project, record.spec.name)
+    api_id = service_id(record.project, record.spec.name)
     json: Json = {
-        "ID": own_id,
+        "ID": api_id,
         "Version": {"Index": record.revision},
         "CreatedAt": timestamp(record.created_unix_s),
         "UpdatedAt": timestamp(record.created_unix_s),
         "Spec": spec,
         "Endpoint": _endpoint(record, spec, names, cluster),
     }
-    if update := _update(service.rollout, is_converged=service.is_converged):
+    if update := _update_status(service.rollout, is_converged=service.is_converged):
         json["UpdateStatus"] = update
     if record.spec.mode.kind in JOB_KINDS:
         json["JobStatus"] = {
@@ -73,44 +73,44 @@ def _service(
         json["ServiceStatus"] = _status(service)
     mode = record.spec.mode.kind.name.lower().replace("_", "-")
     traits = {"label": spec["Labels"], "mode": mode, "runtime": "container"}
-    return Entry(own_id, service_name(record.project, record.spec.name), json, traits)
+    return Entry(api_id, service_name(record.project, record.spec.name), json, traits)
 
 
 def _endpoint(
     record: ServiceRecord, spec: Json, names: ProjectNames, cluster: ClusterRecord
 ) -> Json:
-    asked: Json = spec.get("EndpointSpec", {})
-    found: Json = {"Spec": asked}
-    if ports := asked.get("Ports"):
-        found["Ports"] = ports
+    endpoint_spec: Json = spec.get("EndpointSpec", {})
+    endpoint: Json = {"Spec": endpoint_spec}
+    if ports := endpoint_spec.get("Ports"):
+        endpoint["Ports"] = ports
     if record.vip and record.spec.task.network_mode is NetworkMode.CLUSTER:
         length = ipaddress.ip_network(cluster.vip_range_cidr).prefixlen
-        found["VirtualIPs"] = [
+        endpoint["VirtualIPs"] = [
             {
-                "NetworkID": object_id("network", names.network(each.network)),
+                "NetworkID": object_id("network", names.network(network.network)),
                 "Addr": f"{record.vip}/{length}",
             }
-            for each in record.spec.task.networks
+            for network in record.spec.task.networks
         ]
-    return found
+    return endpoint
 
 
-def _update(rollout: Rollout | None, *, is_converged: bool) -> Json | None:
-    """Return how far an update is.
+def _update_status(rollout: Rollout | None, *, is_converged: bool) -> Json | None:
+    """Return the `UpdateStatus` of a rollout.
 
-    Programs stop waiting for one that is completed: after a change of the number of replicas alone
-    it is so from the start, and told only when all of them run.
+    Clients stop waiting when it is "completed". A pure scaling change is complete from the start,
+    so that state is reported only once all replicas run.
     """
     if rollout is None or (rollout.state is RolloutState.COMPLETED and not is_converged):
         return None
-    found: Json = {"State": _UPDATES[rollout.state], "Message": rollout.message}
+    status: Json = {"State": _UPDATE_STATES[rollout.state], "Message": rollout.message}
     if rollout.started_unix_s:
-        found["StartedAt"] = timestamp(rollout.started_unix_s)
-    return found
+        status["StartedAt"] = timestamp(rollout.started_unix_s)
+    return status
 
 
 def _status(service: Service) -> Json:
-    counts = {each.state: each.count for each in service.slots}
+    counts = {slot.state: slot.count for slot in service.slots}
     return {
         "RunningTasks": sum(counts.get(state, 0) for state in _RUNNING),
         "DesiredTasks": service.desired,

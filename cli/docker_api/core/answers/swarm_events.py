@@ -1,4 +1,4 @@
-"""Tells the cluster's events as Docker's API tells those of scope `swarm`."""
+"""Converts cluster events to Docker API events of scope `swarm`, and applies event filters."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ def event_message(event: Event, node_ids: Mapping[str, str]) -> Json | None:
         project, _, service = event.subject.partition("/")
         if not service or not event.reason.startswith("service "):
             return None  # of one of its slots
-        name, own_id = service_name(project, service), service_id(project, service)
+        name, actor_id = service_name(project, service), service_id(project, service)
     else:
         name = event.subject.removeprefix("node ")
-        own_id = node_ids.get(name, name)
+        actor_id = node_ids.get(name, name)
     return {
         "Type": kind,
         "Action": _ACTIONS.get(event.reason, "update"),
-        "Actor": {"ID": own_id, "Attributes": {"name": name}},
+        "Actor": {"ID": actor_id, "Attributes": {"name": name}},
         "scope": "swarm",
         "time": int(event.unix_s),
         "timeNano": int(event.unix_s * 1_000_000_000),
@@ -59,8 +59,10 @@ def is_wanted(message: Json, filters: Filters) -> bool:
             if exact[key] not in values:
                 return False
         elif key == kind:
-            own = (actor["ID"], actor["Attributes"]["name"])
-            if not any(each.startswith(value) for each in own for value in values):
+            identifiers = (actor["ID"], actor["Attributes"]["name"])
+            if not any(
+                identifier.startswith(value) for identifier in identifiers for value in values
+            ):
                 return False
         else:  # of another type of object, or by a label
             return False
@@ -68,13 +70,13 @@ def is_wanted(message: Json, filters: Filters) -> bool:
 
 
 def is_swarm_wanted(filters: Filters) -> bool:
-    """Return whether an event of the cluster may be asked for."""
+    """Return whether the filters can match a cluster event."""
     types = filters.get("type", _SWARM_ONLY)
     return "swarm" in filters.get("scope", ("swarm",)) and bool(types & _SWARM_ONLY)
 
 
 def is_engine_wanted(filters: Filters) -> bool:
-    """Return whether an event of this machine's engine may be asked for."""
+    """Return whether the filters can match an event of the local engine."""
     types = filters.get("type")
     is_other = types is None or bool(types - _SWARM_ONLY)
     return "local" in filters.get("scope", ("local",)) and is_other

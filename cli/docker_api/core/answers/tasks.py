@@ -1,4 +1,4 @@
-"""Lists tasks as Docker's API has them."""
+"""Converts tasks to Docker API objects."""
 
 from __future__ import annotations
 
@@ -44,21 +44,21 @@ _STATES: Final = {
     AttemptState.REJECTED: "rejected",
     AttemptState.STOPPED: "shutdown",
 }
-_ENDED: Final = {SlotState.COMPLETED: "complete", SlotState.FAILED: "failed"}
-_UNHEARD: Final = "orphaned"
+_FINISHED_STATES: Final = {SlotState.COMPLETED: "complete", SlotState.FAILED: "failed"}
+_UNREACHABLE_STATE: Final = "orphaned"
 _MESSAGES: Final = {"running": "started", "complete": "finished", "shutdown": "shutdown"}
 
 
 @dataclass(frozen=True, slots=True)
 class TaskContext:
-    """What a task is of.
+    """The service data that is needed to describe a task.
 
     Attributes:
-        newest: Its service as it is asked for now.
+        newest: The service's latest revision.
         own: The revision that the task runs.
-        names: What the project's services refer to.
-        cluster: Whose range its address is from.
-        template: What the task runs, as the API has it; tasks of one revision share it.
+        names: The project's resource names.
+        cluster: Supplies the address range.
+        template: The API's `TaskTemplate`, shared by the tasks of one revision.
     """
 
     newest: ServiceRecord
@@ -75,20 +75,21 @@ class TaskContext:
         names: ProjectNames,
         cluster: ClusterRecord,
     ) -> TaskContext:
-        """Return what tasks of one revision are of."""
+        """Build the context for the tasks of one revision."""
         return cls(newest, own, names, cluster, service_spec(own.spec, names)["TaskTemplate"])
 
     @property
     def is_current(self) -> bool:
-        """Whether the task runs what is asked for: a new number of replicas replaces none."""
+        """Whether the task matches the latest revision; scaling alone does not outdate it."""
         old, new = self.own.spec, self.newest.spec
         return (old.task, old.ports) == (new.task, new.ports)
 
 
 def with_last_resort(tasks: Sequence[Task]) -> list[Task]:
-    """Return all tasks of some services, those that nobody hears as running if no other one runs.
+    """Report tasks on unreachable nodes as running if their service has no other running task.
 
-    Traefik and the like balance over what runs. dray's own names and addresses do the same.
+    Traefik and similar proxies balance over running tasks. dray's own DNS and virtual IPs use the
+    same fallback. `tasks` must hold all tasks of each service in it.
     """
     served = {
         task.slot.service_key
@@ -110,14 +111,14 @@ def task_id(task: Task) -> str:
 def task_entry(task: Task, of: TaskContext) -> Entry:
     """Return a task, or a slot that waits for one."""
     spec, slot = of.own.spec, task.slot
-    own_id, is_global = task_id(task), spec.mode.kind in GLOBAL_KINDS
-    state, wanted = _state(task), _wanted(task, is_job=spec.mode.kind in JOB_KINDS)
+    api_id, is_global = task_id(task), spec.mode.kind in GLOBAL_KINDS
+    state, desired_state = _state(task), _desired_state(task, is_job=spec.mode.kind in JOB_KINDS)
     began_s = of.own.created_unix_s
     if task.observed is not None:
         began_s = task.observed.started_unix_s or task.observed.since_unix_s or began_s
     since_s = task.observed.since_unix_s if task.observed else 0
     json: Json = {
-        "ID": own_id,
+        "ID": api_id,
         "Version": {"Index": of.own.revision},
         "CreatedAt": timestamp(began_s),
         "UpdatedAt": timestamp(since_s or began_s),
@@ -125,7 +126,7 @@ def task_entry(task: Task, of: TaskContext) -> Entry:
         "Spec": of.template,
         "ServiceID": service_id(slot.project, slot.service),
         "Status": _status(task, state, of, since_s or began_s),
-        "DesiredState": wanted,
+        "DesiredState": desired_state,
     }
     if not is_global:
         json["Slot"] = slot.slot
@@ -136,11 +137,11 @@ def task_entry(task: Task, of: TaskContext) -> Entry:
     if spec.mode.kind in JOB_KINDS:
         json["JobIteration"] = {"Index": spec.task.force}
     number = (task.node_id or "") if is_global else slot.slot
-    name = f"{service_name(slot.project, slot.service)}.{number}.{own_id}"
-    return Entry(own_id, name, json, _traits(json, of))
+    name = f"{service_name(slot.project, slot.service)}.{number}.{api_id}"
+    return Entry(api_id, name, json, _filter_values(json, of))
 
 
-def _traits(json: Json, of: TaskContext) -> Mapping[str, str | Mapping[str, str]]:
+def _filter_values(json: Json, of: TaskContext) -> Mapping[str, str | Mapping[str, str]]:
     return {
         "label": stack_labels(of.newest.project, of.newest.spec.labels),
         "service": json["ServiceID"],
@@ -152,19 +153,19 @@ def _traits(json: Json, of: TaskContext) -> Mapping[str, str | Mapping[str, str]
 
 
 def _state(task: Task) -> str:
-    """Return how far a task is; of a node that nobody hears, what it said last."""
+    """Return the Swarm task state; a running task on an unreachable node is "orphaned"."""
     if task.task_id is None:
-        return _ENDED.get(task.state, "pending")
+        return _FINISHED_STATES.get(task.state, "pending")
     report = task.observed
     if report is None:
         return "assigned"
     if report.state is AttemptState.RUNNING and report.health is Health.STARTING:
-        return "starting"  # as Swarm counts until the first check
+        return "starting"  # as in Swarm, until the first health check passes
     state = _STATES[report.state]
-    return _UNHEARD if state == "running" and task.is_unheard else state
+    return _UNREACHABLE_STATE if state == "running" and task.is_unheard else state
 
 
-def _wanted(task: Task, *, is_job: bool) -> str:
+def _desired_state(task: Task, *, is_job: bool) -> str:
     if task.is_stopping or (task.task_id is None and task.state is SlotState.FAILED):
         return "shutdown"
     return "complete" if is_job else "running"
@@ -172,28 +173,28 @@ def _wanted(task: Task, *, is_job: bool) -> str:
 
 def _status(task: Task, state: str, of: TaskContext, since_s: float) -> Json:
     report = task.observed
-    found: Json = {
+    status: Json = {
         "Timestamp": timestamp(since_s),
         "State": state,
         "Message": _MESSAGES.get(state, state),
         "PortStatus": _ports(state, of),
     }
     reason = task.reason or (report.reason if report else "")
-    if state == _UNHEARD:
+    if state == _UNREACHABLE_STATE:
         reason = f"node {task.node_name} does not answer"
     if reason and state not in ("complete", "shutdown"):
-        found["Err"] = reason
+        status["Err"] = reason
     if report is not None and report.container_id:
-        found["ContainerStatus"] = {
+        status["ContainerStatus"] = {
             "ContainerID": report.container_id,
             "PID": 0,
             "ExitCode": report.exit_code or 0,
         }
-    return found
+    return status
 
 
 def _ports(state: str, of: TaskContext) -> Json:
-    """Return the ports that the node opens for this task alone."""
+    """Return the ports that the task publishes in host mode."""
     ports = [
         {
             "Protocol": port.protocol.name.lower(),
@@ -215,8 +216,8 @@ def _attachments(report: AttemptReport | None, of: TaskContext) -> list[Json]:
     length = ipaddress.ip_network(of.cluster.range_cidr).prefixlen
     return [
         {
-            "Network": swarm_network(of.names.network(each.network), of.cluster),
+            "Network": swarm_network(of.names.network(network.network), of.cluster),
             "Addresses": [f"{report.address}/{length}"],
         }
-        for each in task.networks
+        for network in task.networks
     ]
