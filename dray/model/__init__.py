@@ -1,9 +1,9 @@
-"""The shared model.
+"""The data model shared by the CLI, the scheduler and the nodes.
 
-Frozen values for what was asked, what runs and what is known, with no behaviour but their rules.
+Frozen dataclasses for desired state, assignments and observed state.
 
-Every type is immutable, hashable and free of I/O. Quantities end in their unit. `dray.convert`
-turns them into protobuf and back.
+Every type is immutable, hashable and free of I/O. Names of quantities end in their unit.
+`dray.convert` converts them to protobuf and back.
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-"""The record of the cluster, and events."""
+"""Defines the stored records of the cluster, its gossip keys, service revisions and events."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class ClusterLimits:
-    """Limits of one cluster, set when it is made.
+    """The limits of a cluster, set when it is created.
 
     Attributes:
         nodes_max: Nodes in the registry.
@@ -54,11 +54,11 @@ class ClusterRecord:
         generation: Raised by every restore from a backup, from 1.
         range_cidr: Range that the nodes' subnets come from.
         node_prefix_length: Prefix length of a node's subnet.
-        vip_range_cidr: Range of the services' own addresses.
+        vip_range_cidr: Range of the services' virtual IPs.
         range6_cidr: IPv6 range; empty: IPv6 is off.
         min_version: Oldest version of dray that may connect.
         limits: Limits.
-        created_unix_s: When it was made.
+        created_unix_s: When it was created.
         failover_delay_s: How long a node must be down before its tasks are replaced, unless their
             service has a delay of its own.
     """
@@ -82,7 +82,7 @@ class GossipKey:
     Attributes:
         key_id: Number sent in clear with every datagram, 0 to 255.
         material: 32 bytes (AES-256-GCM).
-        primary: Whether new datagrams are sealed with it; all keys open.
+        primary: Whether it encrypts new datagrams; every key decrypts.
     """
 
     key_id: int
@@ -110,17 +110,17 @@ class RevisionOutcome(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class ServiceRecord:
-    """One kept revision of a service.
+    """One revision in a service's history.
 
     Attributes:
         project: The project.
-        spec: What was asked.
+        spec: The desired state.
         revision: Its number.
         created_unix_s: When it was accepted.
-        request_id: The call that made it.
-        vip: The service's own address; empty with DNSRR.
+        request_id: The request that created it.
+        vip: The service's virtual IP; empty with DNSRR.
         reverted_from: The revision that `dray revert` took this content from; 0: none.
-        by: The user who made it; empty: it is not known.
+        by: The user who made it; empty: unknown.
         is_restart: It has the content of the one before, and replaces its tasks.
         outcome: Whether it served, recorded when the next revision replaced it.
     """
@@ -157,7 +157,7 @@ class ServiceRecord:
 
 
 class EventLevel(enum.Enum):
-    """How much an event should worry its reader."""
+    """The severity of an event."""
 
     INFO = 1
     WARNING = 2
@@ -180,18 +180,18 @@ class EventKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """Something that happened, and why.
+    """An entry in the cluster's event log.
 
     Attributes:
         sequence: Number within the cluster; only grows.
         unix_s: When.
         kind: What it is about.
-        level: How grave.
-        subject: The object's name as people write it: "shop/web.2", "node n3".
+        level: Its severity.
+        subject: The object's display name: "shop/web.2", "node n3".
         message: One sentence.
         reason: A constant phrase that programs can match: "node down", "image not found".
         fields: Further facts by name.
-        by: The user whose call is the cause; empty: it is not known, or nobody's is.
+        by: The user whose request caused it; empty: unknown, or none.
     """
 
     sequence: int

@@ -1,4 +1,4 @@
-"""Everything that makes one container of a service, in Docker's terms.
+"""Defines the container spec of a service: image, mounts, health check and security options.
 
 The fields follow the Compose Specification's service keys; where dray's name differs, the docstring
 names the key. An empty tuple or string and None mean "the image's or Docker's default", unless said
@@ -35,7 +35,7 @@ __all__ = [
 
 
 class PullPolicy(enum.Enum):
-    """When the node fetches the image (`pull_policy`)."""
+    """When the node pulls the image (`pull_policy`)."""
 
     MISSING = 1
     ALWAYS = 2
@@ -59,7 +59,7 @@ class EnvVar:
 
 
 class MountKind(enum.Enum):
-    """What a mount brings into the container."""
+    """The type of a mount."""
 
     VOLUME = 1
     BIND = 2
@@ -75,7 +75,7 @@ class BindOptions:
 
     Attributes:
         propagation: Mount propagation, "rprivate"; empty: Docker's default.
-        create_host_path: Make the source folder on the node when it is missing.
+        create_host_path: Make the source directory on the node when it is missing.
         selinux: "z" (shared), "Z" (private) or empty.
         recursive: "enabled", "disabled", "writable", "readonly" or empty.
     """
@@ -164,7 +164,7 @@ class FileMount:
 
 
 class HealthcheckKind(enum.Enum):
-    """How Docker tests a container's health."""
+    """The kind of a container's health check."""
 
     INHERIT = 1
     """The image's own test, with this file's times."""
@@ -178,11 +178,11 @@ class HealthcheckKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Healthcheck:
-    """How often and how health is tested. None keeps the image's or Docker's default.
+    """The health check of a container. None keeps the image's or Docker's default.
 
     Attributes:
         kind: What is run.
-        command: The test's words (EXEC), or one text (SHELL).
+        command: The arguments (EXEC), or one shell command (SHELL).
         interval_s: Pause between tests, seconds; Docker's default is 30.
         timeout_s: After this long a test has failed, seconds; Docker's default is 30.
         start_period_s: How long failures after the start do not count, seconds; default 0.
@@ -204,7 +204,7 @@ class Hook:
     """A command run inside the container: `post_start` after its start, `pre_stop` before stop.
 
     Attributes:
-        command: Its words.
+        command: The command and its arguments.
         user: "uid[:gid]" or names; empty: the container's.
         privileged: Whether it has all privileges.
         working_dir: Absolute path; empty: the container's.
@@ -237,7 +237,7 @@ class CredentialSpec:
 
 @dataclass(frozen=True, slots=True)
 class ImageOptions:
-    """Which image, and how the node comes by it.
+    """The image of a container, and its pull policy.
 
     Attributes:
         reference: Name with tag or digest, as the file says it.
@@ -254,7 +254,7 @@ class ImageOptions:
 
 @dataclass(frozen=True, slots=True)
 class ImagePin:
-    """The one image that all tasks of a revision run.
+    """The image digest that all tasks of a revision run.
 
     Attributes:
         digest: Digest of its manifest or index in the registry, "sha256:…".
@@ -270,7 +270,7 @@ class ImagePin:
 
 @dataclass(frozen=True, slots=True)
 class Security:
-    """What the container may do beyond, or short of, Docker's defaults.
+    """The privileges and isolation settings of a container.
 
     Attributes:
         privileged: All capabilities and all devices.
@@ -337,16 +337,16 @@ class ContainerSpec:
         pre_stop: Commands before stop, in order.
         logging: Log driver.
         dns: Name servers for names that are not the cluster's, in order.
-        dns_search: Search domains in place of dray's.
+        dns_search: Search domains instead of dray's.
         dns_opt: Resolver options.
         extra_hosts: Lines of /etc/hosts: (name, address), in order.
         security: Privileges and confinement.
-        limits: What it may use.
+        limits: Resource limits.
         runtime: OCI runtime; empty: the engine's default.
         isolation: Compose's `isolation`.
-        placeholders: Each task gets its own text for `{{.Task.Slot}}` and the like in `hostname`,
+        placeholders: Templates such as `{{.Task.Slot}}` are expanded per task in `hostname`,
             `environment`, `mounts` and their volumes, and in configs and secrets with a template
-            driver. Otherwise `{{` is text like any other.
+            driver. Otherwise `{{` is ordinary text.
         engine_socket: Docker's socket among its mounts is that of the node's engine, not the
             cluster's.
     """

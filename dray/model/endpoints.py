@@ -1,4 +1,4 @@
-"""Running tasks as others reach them: apart from the rest of the model, which DNS does without."""
+"""Defines service discovery endpoints, in a module that DNS can import without the full model."""
 
 from __future__ import annotations
 
@@ -24,21 +24,21 @@ class EndpointPort:
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """A running task as others reach it; published as part of a gossip fact.
+    """The network address and health of a running task, published through gossip.
 
     Attributes:
         slot: Its slot.
         task_id: The task.
-        epoch: For one slot only the endpoint with the highest (epoch, task id) is answered.
+        epoch: Of a slot's endpoints, only the one with the highest (epoch, task id) is served.
         address: IPv4 address; empty without one.
         address6: IPv6 address; empty without one.
-        health: What its check says.
+        health: Its health check status.
         draining: Still running, takes no new connections.
         ports: Its ports.
         networks: Full names of the Compose networks that it is on, sorted.
         aliases: (network, alias) pairs, sorted.
-        share: Per cent of the service's traffic for all endpoints with a share together; None: it
-            is one of those that get the rest.
+        share: Percent of the service's traffic for all endpoints with a share together; None: it is
+            one of those that get the rest.
     """
 
     slot: SlotKey

@@ -1,4 +1,4 @@
-"""The `x-dray` settings of a service: what Compose has no words for."""
+"""Defines the `x-dray` settings of a service, which extend the Compose Specification."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class PackingPolicy(enum.Enum):
 
 
 class AffinityTarget(enum.Enum):
-    """What a rule looks at on a node."""
+    """What an affinity rule matches on a node."""
 
     SERVICE = 1
     """Tasks of the service named `key` ("web" of the same project, "shop/web" of another one)."""
@@ -52,14 +52,14 @@ class AffinityTarget(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Affinity:
-    """Run near, or away from, something.
+    """An affinity or anti-affinity rule for placement.
 
     Attributes:
-        target: What is looked at.
+        target: What the rule matches.
         key: Service or label name.
         value: Value of the label.
-        anti: Away from it rather than near.
-        required: Refuse other nodes; else prefer.
+        anti: It is an anti-affinity.
+        required: A hard rule; otherwise a preference.
         topology: Node label within which things count as near ("zone"); empty: the node itself.
         weight: Strength of a preference, 1 to 100.
     """
@@ -74,7 +74,7 @@ class Affinity:
 
 
 class TaintEffect(enum.Enum):
-    """What a taint keeps away: new tasks, or also those that run."""
+    """Whether a taint blocks new tasks, or also evicts running ones."""
 
     NO_SCHEDULE = 1
     NO_EXECUTE = 2
@@ -82,7 +82,7 @@ class TaintEffect(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Toleration:
-    """A node's taint that the service bears; an empty value tolerates any value of the key."""
+    """A node taint that the service tolerates; an empty value matches any value of the key."""
 
     key: str
     value: str = ""
@@ -106,19 +106,19 @@ class SessionAffinity(enum.Enum):
 
 
 class RebalanceMode(enum.Enum):
-    """Whether running tasks are moved so that the nodes are used as they should be."""
+    """Whether running tasks are moved to rebalance the nodes."""
 
     OFF = 1
     """Never."""
     SUGGEST = 2
-    """When a user asks for it; the cluster only says that it would help."""
+    """Only on request; the cluster suggests it when it would help."""
     ON = 3
-    """Also by itself."""
+    """Also automatically."""
 
 
 @dataclass(frozen=True, slots=True)
 class PrometheusTarget:
-    """A query that the leader asks a Prometheus, or what speaks its API.
+    """An autoscaling target based on a Prometheus query, which the leader runs.
 
     Attributes:
         url: Its address, "http://prometheus:9090".
@@ -133,7 +133,7 @@ class PrometheusTarget:
 
 @dataclass(frozen=True, slots=True)
 class QueueTarget:
-    """A queue whose length a command in a container of the service prints.
+    """An autoscaling target based on a queue length, printed by a command in a container.
 
     Attributes:
         command: For `/bin/sh -c`.
@@ -146,12 +146,12 @@ class QueueTarget:
 
 @dataclass(frozen=True, slots=True)
 class Autoscale:
-    """Bounds and targets of automatic scaling; the target that asks for most replicas counts.
+    """Autoscaling bounds and targets; the target that needs the most replicas wins.
 
     Attributes:
-        replicas_min: Fewest replicas. 0: the last one sleeps while nobody connects to it.
+        replicas_min: Fewest replicas. 0: scale to zero while there are no connections.
         replicas_max: Most replicas, >= `replicas_min`.
-        cpu_percent_target: Average use to aim at, per cent of the CPU reservation; without one, of
+        cpu_percent_target: Average use to aim at, percent of the CPU reservation; without one, of
             the limit, or of one CPU. 0: no target, here and below.
         memory_percent_target: The same of memory, which must have a reservation or a limit.
         connections_target: New TCP connections a second that each replica should get.
@@ -172,7 +172,7 @@ class Autoscale:
 
     @property
     def has_target(self) -> bool:
-        """Whether it says what to look at."""
+        """Whether any target is set."""
         numbers = (
             self.cpu_percent_target,
             self.memory_percent_target,
@@ -182,7 +182,7 @@ class Autoscale:
         return any(numbers) or self.prometheus is not None or self.queue is not None
 
     def clamped(self, replicas: int) -> int:
-        """Return a number of replicas, or the bound that it is beyond; the last one only sleeps."""
+        """Clamp a replica count to the bounds, and to at least 1: the last replica only sleeps."""
         return max(1, self.replicas_min, min(self.replicas_max, replicas))
 
 
@@ -191,10 +191,10 @@ class Canary:
     """How canary updates move the traffic to the new revision.
 
     Attributes:
-        steps: Shares of the traffic, per cent, from 1 to 100, ascending. Empty: all at once, when
-            somebody says so (blue-green).
+        steps: Shares of the traffic, percent, from 1 to 100, ascending. Empty: all at once, on
+            promotion (blue-green).
         pause_s: How long each share is watched, seconds.
-        error_percent: How many more of 100 requests may fail than with the old revision.
+        error_percent: Percentage points by which the error rate may exceed the old revision's.
     """
 
     steps: tuple[int, ...] = ()
@@ -211,11 +211,11 @@ FAILOVER_DELAY_MAX_S: Final = 86_400.0
 """The longest failover delay of a service or a cluster."""
 
 ONLY_BY_HAND: Final = "never"
-"""The schedule of a job that runs when somebody asks for it."""
+"""The schedule of a job that runs only on request."""
 
 
 class Overlap(enum.Enum):
-    """What a tick of a job does while an earlier run is under way."""
+    """The concurrency policy of a scheduled job: what happens if the previous run is active."""
 
     SKIP = 1
     """Nothing: the job runs again at the next tick."""
@@ -226,7 +226,7 @@ class Overlap(enum.Enum):
 
 
 class MissedTicks(enum.Enum):
-    """What becomes of ticks that passed while no scheduler led."""
+    """What happens to scheduled runs that were missed while there was no leader."""
 
     ONCE = 1
     """The job runs once afterwards, however many there were."""
@@ -240,8 +240,8 @@ class JobRun:
     Attributes:
         job: The service that it was made from.
         number: The number of the run, from 1; it grows with each run of the job.
-        due_unix_s: The tick that it runs for; 0: somebody asked for it.
-        stopped: Why it is to end early; empty: it is not.
+        due_unix_s: The scheduled time that it runs for; 0: it was started manually.
+        stopped: Why it is being stopped early; empty: it is not.
     """
 
     job: str
@@ -256,23 +256,23 @@ class ServiceExtensions:
 
     Attributes:
         singleton: At most one copy at any time, whatever fails.
-        priority: Higher displaces lower when there is no room, -1000 to 1000.
-        preempt: Whether it may displace tasks of lower priority.
+        priority: Higher preempts lower when capacity is short, -1000 to 1000.
+        preempt: Whether it may preempt tasks of lower priority.
         policy: How it is packed.
-        affinities: Near to and away from what.
-        tolerations: Taints it bears.
+        affinities: Affinity and anti-affinity rules.
+        tolerations: Taints that it tolerates.
         volume_loss: What the loss of a node with its volume means.
         session_affinity: Whether clients stick to a replica.
         schedule: Times of a job as five cron fields, as six with seconds, as "@every 90s", or
             `ONLY_BY_HAND`; empty: run once when applied.
         schedule_timezone: IANA name; empty: UTC.
-        unavailable_max: Replicas that may be away or on the move at once for planned work (drain,
-            rebalance); None: all, since each one's successor runs first.
+        unavailable_max: Disruption budget: replicas that may be unavailable or moving at once
+            during a drain or rebalance; None: all, since each one's replacement starts first.
         autoscale: Bounds of automatic scaling, or None.
-        rebalance: Whether its tasks are moved to even out the nodes; None: as the cluster says.
-        ingress: By which host names the cluster's proxies lead to it.
-        overlap: What a tick does while an earlier run is under way.
-        missed: What becomes of ticks that passed while no scheduler led.
+        rebalance: Whether rebalancing moves its tasks; None: the cluster's setting.
+        ingress: Its ingress routes.
+        overlap: What happens when a run is due while the previous one is active.
+        missed: What happens to runs that were missed while there was no leader.
         run: Which run of a job the service is; None: it is none.
         canary: How canary updates move the traffic; None: task by task.
         failover_delay_s: How long a node must be down before its tasks are replaced; None: the

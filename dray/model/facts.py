@@ -1,8 +1,7 @@
-"""What a node knows of its peers: the view that DNS, load balancing and the network read.
+"""Defines gossip state: the members and service endpoints that DNS and load balancing read.
 
-Gossip spreads *facts*: small versioned values that a node publishes about itself. Whoever reads
-them sees a `FactView`, a snapshot that never changes, and learns from `changed_since` which
-services to look at again.
+Gossip spreads *facts*: small versioned key-value pairs that a node publishes about itself. Readers
+get a `FactView`, an immutable snapshot, and learn from `changed_since` which services changed.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ ENDPOINTS_MAX: Final = 50_000  # endpoints in the cluster that it is built and m
 
 @dataclass(frozen=True, slots=True, order=True)
 class FactVersion:
-    """What orders two values of one fact: a new life beats every version of an older one."""
+    """The version of a fact, ordered by the daemon's boot number (`life`) first."""
 
     life: int
     version: int
@@ -45,7 +44,7 @@ class FactVersion:
 
 @dataclass(frozen=True, slots=True, order=True)
 class FactKey:
-    """What a fact is about, and whose it is.
+    """The key of a fact: the publishing node and a name.
 
     Names are "service:shop/web" (its endpoints on that node), "node:address", "node:faults" ….
     """
@@ -71,7 +70,7 @@ class Fact:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """What this node knows of one peer. What it *saw* itself and what it *heard* stay apart.
+    """This node's knowledge of one peer; its own probes and others' reports are kept apart.
 
     Attributes:
         node_id: The peer.
@@ -79,17 +78,17 @@ class Member:
         address: IP address by which it is reached.
         gossip_port: UDP and TCP port of gossip.
         life: Boot number of its daemon.
-        incarnation: Its refutation counter within the life.
-        state: What it is considered to be.
-        seen: What came of this node's own latest probe; None: never probed in this life.
+        incarnation: Its SWIM incarnation (refutation counter) within that boot.
+        state: Its membership state.
+        seen: Result of this node's latest probe; None: not probed since the daemon started.
         seen_at_s: When that was, on this node's monotonic clock.
-        heard_state: What others last said of it.
-        heard_from: Who said so, first hand; None: itself, or not known.
-        heard_reach: With SUSPECT, STALLED and DEAD: what the probes of who said so found; None: not
-            known. REFUSED is a daemon that is gone: its containers may live.
+        heard_state: Its state as last reported by others.
+        heard_from: The original reporter; None: the peer itself, or unknown.
+        heard_reach: With SUSPECT, STALLED and DEAD: the reporter's probe result; None: unknown.
+            REFUSED means that the daemon is gone; its containers may still run.
         last_contact_at_s: When anything last came directly from it, monotonic; None: never.
         rtt_s: Smoothed round-trip time; None: not measured.
-        flaps: How often it was declared dead and came back in this life of ours.
+        flaps: How often it was declared dead and came back since this daemon started.
         state_since_s: Since when its state is this one, on this node's monotonic clock.
     """
 
@@ -118,13 +117,13 @@ class ServiceFacts:
     A node that knows a service may publish this without endpoints.
 
     Attributes:
-        service_revision: Newest service revision that the node has been told of: of two nodes that
-            differ about what follows, the one with the higher is right.
-        vip: The service's own address, IPv4 or IPv6; empty without one.
+        service_revision: Newest service revision that the node has received. When nodes disagree on
+            the fields below, the higher revision wins.
+        vip: The service's virtual IP, IPv4 or IPv6; empty without one.
         published: Its ports that every node forwards to it (ingress), as the revision has them.
         affinity: Whether connections of one client stay with one endpoint.
         static: Addresses that the file names for it (`ipv4_address`), as (full name of the Compose
-            network, IPv4 address), sorted. They lead to its endpoints, as its own address does.
+            network, IPv4 address), sorted. They lead to its endpoints, as its virtual IP does.
         endpoints: Its running tasks on that node, by (slot, task id).
     """
 
@@ -144,8 +143,8 @@ class EndpointView:
         endpoint: The endpoint.
         node_id: Who published it.
         member_state: What that member is considered to be.
-        is_daemon_down: Only its daemon is known to be dead: its kernel answers that nobody listens
-            (the leader's *agent_down*). Its containers may run on.
+        is_daemon_down: Only its daemon is known to be dead: its kernel refuses connections (the
+            leader's *agent_down*). Its containers may still run.
     """
 
     endpoint: Endpoint
@@ -171,7 +170,7 @@ class FactView(Protocol):
         ...
 
     def member(self, node_id: NodeId) -> Member | None:
-        """Return one member, or None if it is not known."""
+        """Return one member, or None if unknown."""
         ...
 
     def services(self) -> Iterator[ServiceKey]:
@@ -207,9 +206,9 @@ class FactView(Protocol):
         ...
 
     def only_adds_since(self, sequence: int) -> bool:
-        """Return whether services changed after an earlier view, and clients of none lost anything.
+        """Return whether services changed after an earlier view, and only by additions.
 
-        So it is when all changes were endpoints more of services that had some that are ready,
-        which stay as they were. False when that view is too old to tell.
+        True when every change adds endpoints to a service that already had ready ones, and leaves
+        those unchanged. False when that view is too old to tell.
         """
         ...

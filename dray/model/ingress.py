@@ -1,4 +1,4 @@
-"""Routes: by which host names the cluster's proxies lead to a service."""
+"""Defines ingress routes, which map host names and paths to services, and their request counts."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ __all__ = ["DURATIONS_S", "IngressRoute", "IngressScheme", "RequestCounts", "Rou
 DURATIONS_S: Final = (
     0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, math.inf,
 )  # fmt: skip
-"""By which requests are counted: each is in the first class that it is not longer than."""
+"""Upper bounds of the buckets of the request latency histogram."""
 
 
 class IngressScheme(enum.Enum):
     """How clients reach a route."""
 
     HTTPS = 1
-    """On port 443; whoever asks on port 80 is sent there."""
+    """On port 443; port 80 redirects to it."""
     HTTP = 2
     """On port 80, in clear text."""
 
 
 @dataclass(frozen=True, slots=True)
 class IngressRoute:
-    """One way to a service.
+    """A route from a host name and path to a service.
 
     Attributes:
-        host: Host name, in lower case; "*.example.com" stands for every name one label longer.
+        host: Host name, in lower case; "*.example.com" matches one additional label.
         port: Port in the service's containers.
-        path: Of paths, this one and those below it, such as "/api"; empty: all. The longest wins.
+        path: Path prefix, such as "/api"; empty: all. The longest match wins.
         scheme: HTTPS or HTTP.
         certificate: Secret of the project with a certificate and its key; empty: dray gets one.
-        redirect_from: Further host names, which send clients to `host`.
-        strip_path: The service is not told `path`.
-        users: Names of those who may pass, and bcrypt hashes of their passwords; empty: everybody.
-        headers: Headers that every answer gets.
+        redirect_from: Further host names, which redirect to `host`.
+        strip_path: Remove `path` from requests before forwarding them.
+        users: Basic authentication: user names and bcrypt password hashes; empty: none is needed.
+        headers: Headers added to every response.
         body_bytes_max: Longest body of a request; 0: any.
-        timeout_s: How long the service may take to begin its answer, seconds; 0: any time.
+        timeout_s: How long the service may take to begin its response, seconds; 0: any time.
         sticky: Clients stay with one replica, by a cookie.
-        compress: Answers are compressed for clients that can take it.
+        compress: Compress responses for clients that accept it.
         grpc: The service speaks HTTP/2 in clear text, as servers of gRPC do.
     """
 
@@ -66,7 +66,7 @@ class IngressRoute:
 
     @property
     def url(self) -> str:
-        """The route as people write it: "https://shop.example.com/api"."""
+        """The route as users write it: "https://shop.example.com/api"."""
         return f"{self.scheme.name.lower()}://{self.host}{self.path}"
 
     @property
@@ -77,7 +77,7 @@ class IngressRoute:
     @property
     def claims(self) -> tuple[tuple[str, str], ...]:
         """Host names with the path that no other service may have."""
-        return ((self.host, self.path), *((each, "") for each in self.redirect_from))
+        return ((self.host, self.path), *((host, "") for host in self.redirect_from))
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,17 +110,17 @@ class RequestCounts:
 
 @dataclass(frozen=True, slots=True)
 class RouteRequests:
-    """What a node's proxy has answered for one route, by one task.
+    """The request counters of a node's proxy for one route and task.
 
-    The counts only grow, until the node's daemon starts anew.
+    The counters reset only when the node's daemon restarts.
 
     Attributes:
         service: The service.
         url: The route: "https://shop.example.com/api".
-        task_id: Which task the proxy asked last; None: none, or one that is gone.
+        task_id: The last upstream task tried; None: none, or one that is gone.
         requests: Requests that have ended.
         errors: Those with a status of 5xx; 502 to 504 are the proxy's own when no task answers.
-        durations: Requests by how long they took: as many as there are `DURATIONS_S`.
+        durations: Latency histogram, one count per bucket of `DURATIONS_S`.
         silent_errors: Requests that failed without a status of 5xx: the client gave up before the
             response began, or the gRPC status names a fault of the server.
         client_errors: Requests with a status of 4xx, or a gRPC status that blames the client.

@@ -1,4 +1,4 @@
-"""What gossip finds out about other nodes."""
+"""Defines the gossip membership states of a node and the results of probing it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ __all__ = ["MemberState", "ReachKind"]
 
 
 class MemberState(enum.Enum):
-    """What gossip holds a member to be."""
+    """The state of a member in the gossip protocol."""
 
     ALIVE = 1
     SUSPECT = 2
@@ -18,7 +18,7 @@ class MemberState(enum.Enum):
 
 
 class ReachKind(enum.Enum):
-    """What came of a node's own attempts to reach a peer."""
+    """The result of probing a peer directly."""
 
     ANSWERED = 1
     SILENT = 2

@@ -1,6 +1,6 @@
-"""What the cluster knows of a machine.
+"""Defines a node's stored record, the information and usage it reports, and its condition.
 
-Its registry entry, what it reports, and what the leader holds it to be.
+The condition is the leader's assessment of the node's health.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ __all__ = [
 
 
 class Availability(enum.Enum):
-    """What the operator wants of a node."""
+    """The scheduling availability that the operator set for a node."""
 
     ACTIVE = 1
     PAUSE = 2
-    """Nothing new; what runs stays."""
+    """Accepts no new tasks; running ones stay."""
     DRAIN = 3
-    """Nothing new; what runs moves away, start-first."""
+    """Accepts no new tasks; running ones move away, start-first."""
 
 
 class NodeCondition(enum.Enum):
-    """What the leader holds a node to be; docs/concepts/architecture.md has the table."""
+    """The leader's assessment of a node; docs/concepts/architecture.md has the table."""
 
     READY = 1
     ISOLATED = 2
@@ -54,11 +54,11 @@ class NodeCondition(enum.Enum):
     """Its kernel refuses connections: the daemon is gone, containers may live."""
     DOWN = 6
     UNKNOWN = 7
-    """Nothing can be concluded: judge nothing."""
+    """There is not enough evidence, so no action is taken."""
 
 
 class FaultKind(enum.Enum):
-    """A flag beside the condition: something is wrong, the node still counts."""
+    """A problem that a node reports in addition to its condition."""
 
     DISK_FULL = 1
     INODES_LOW = 2
@@ -71,19 +71,21 @@ class FaultKind(enum.Enum):
     CLONE = 9
     """Another daemon claims the same node id."""
     DAEMON_LATE = 10
-    """The daemon's loops run late: the machine is starved."""
+    """The daemon's loops run late: the host is overloaded."""
     CERTIFICATE = 11
-    """The node's certificate ends soon, has ended, or is refused."""
+    """The node's certificate expires soon, has expired, or is rejected."""
 
 
 UNPUBLISHED: Final = " is not published here: "
-"""In a fault's sentence between a service, as "shop/web", and the reason that a port of it is not
-open on a node. Schedulers look for it, and tell who deploys the service."""
+"""Separates the service ("shop/web") from the reason in a fault about an unpublished port.
+
+Schedulers search for it, and warn the user who deploys the service.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A fault of a node: its kind, since when, and a sentence for people with the next step."""
+    """A node fault: its kind, its start time, and a message with the next step."""
 
     kind: FaultKind
     since_unix_s: float
@@ -110,7 +112,7 @@ class Taint:
 
 @dataclass(frozen=True, slots=True)
 class NodeInfo:
-    """What a node says about itself when it connects.
+    """The description that a node sends when it connects.
 
     Attributes:
         node_id: Permanent id, made at the node's first start.
@@ -121,11 +123,11 @@ class NodeInfo:
         advertise_address: IP address by which peers reach it.
         gossip_port: UDP and TCP port of gossip.
         platform: Its platform.
-        engine_version: Version of its Docker Engine; empty while Docker is away.
-        capacity: What it has for tasks.
+        engine_version: Version of its Docker Engine; empty while Docker is unreachable.
+        capacity: Its allocatable resources.
         labels: Labels given on its command line; the registry's win over them.
-        authority_id: Id of the cluster's authority that signed the certificate which it shows:
-            filled in by the scheduler. Empty: the cluster issues none.
+        authority_id: Id of the cluster's CA that signed the certificate which it shows: filled in
+            by the scheduler. Empty: the cluster issues none.
         engine_labels: Labels of its Docker Engine.
         wire_minor: Minor version of the wire that it speaks: filled in by the scheduler.
     """
@@ -147,17 +149,17 @@ class NodeInfo:
 
     @property
     def knows_placeholders(self) -> bool:
-        """Whether it fills in placeholders, which nodes of older releases pass on as they are."""
+        """Whether it expands placeholders; older releases pass them on unchanged."""
         return self.wire_minor >= 4
 
     @property
     def guards_singletons(self) -> bool:
-        """Whether it ends singletons in time, which nodes of older releases run without a limit."""
+        """Whether it enforces singleton leases; older releases run singletons without one."""
         return self.wire_minor >= 6
 
     @property
     def knows_shares(self) -> bool:
-        """Whether it gives revisions their shares of the traffic, which older releases cannot."""
+        """Whether it splits traffic between revisions; older releases cannot."""
         return self.wire_minor >= 7
 
 
@@ -172,12 +174,12 @@ class NodeRecord:
         subnet: Its share of the cluster's range, CIDR.
         subnet6: Its IPv6 share; empty without one.
         labels: What the operator and the node's command line gave it.
-        taints: What keeps tasks away.
-        availability: What the operator wants of it.
+        taints: Its taints.
+        availability: Active, paused or draining.
         certificate_sha256: Fingerprint of its certificate; empty without TLS.
         created_unix_s: When it was registered.
-        by: The user who changed it last; empty: it is not known.
-        is_manager: Its role is manager: its machine runs a scheduler, or did lately.
+        by: The user who changed it last; empty: unknown.
+        is_manager: Its role is manager: its host runs a scheduler, or did lately.
     """
 
     node_id: NodeId
@@ -196,20 +198,20 @@ class NodeRecord:
 
 @dataclass(frozen=True, slots=True)
 class NodeUsage:
-    """What a node uses as a whole.
+    """The resource usage of a whole node.
 
     Pressures are the share of time that some process waited, in thousandths.
 
     Attributes:
-        cpu_millis: Used by everything on the machine, average over the last interval.
-        memory_bytes: Used by everything on the machine.
+        cpu_millis: Used by everything on the host, average over the last interval.
+        memory_bytes: Used by everything on the host.
         disk_bytes: Used in the file system of Docker's data.
         inodes_free: Inodes free there.
         pids: Processes.
         cpu_pressure_millis: PSI "some" of the CPU over 10 s.
         memory_pressure_millis: PSI "some" of memory over 10 s.
         io_pressure_millis: PSI "some" of I/O over 10 s.
-        etcd_disk_full: The disk of /var/lib/etcd has no room for etcd's next log.
+        etcd_disk_full: The disk of /var/lib/etcd has no space for etcd's next WAL segment.
     """
 
     cpu_millis: int = 0
@@ -225,18 +227,18 @@ class NodeUsage:
 
 @dataclass(frozen=True, slots=True)
 class WitnessEvidence:
-    """What one node's own probes found of another.
+    """The result of one node's direct probes of another.
 
-    The only thing about others that the leader judges by.
+    The leader judges nodes only by such first-hand evidence, never by gossip hearsay.
 
     Attributes:
         reporter: Who probed.
         target: Who was probed.
-        target_life: Life of the target that the probes were addressed to.
-        reach: What came back.
+        target_life: Boot number of the target that the probes were addressed to.
+        reach: The probe result.
         since_s: Age of that finding when it was sent, seconds: how long reach has been the same.
-        last_contact_s: Seconds since the reporter last heard from the target directly; None: never
-            in its life.
+        last_contact_s: Seconds since the reporter last heard from the target directly; None: not
+            since it started.
         cut_off: The reporter believes that it is itself cut off. A label: it never suppresses the
             finding.
     """

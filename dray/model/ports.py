@@ -1,4 +1,4 @@
-"""Ports that services publish."""
+"""Defines the ports that services publish outside the cluster."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ class PublishedPort:
         mode: Every node or only those with a task.
         host_ip: Address of the node to listen on; empty: all.
         name: Name of the port, for SRV records; empty: none.
-        app_protocol: "http", "grpc" …; for people and proxies.
-        takes_over: New connections come here also while another program of the node has the port,
-            as when a service moves from there. Tasks go on when this changes.
+        app_protocol: "http", "grpc" …; for display and proxies.
+        takes_over: Receive new connections even while another program on the node holds the port,
+            as during a migration. Changing it does not replace tasks.
     """
 
     target: int

@@ -1,4 +1,4 @@
-"""A project: the content of one Compose file under one name."""
+"""Defines the spec of a project (one Compose application): networks, volumes, configs, secrets."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ __all__ = [
     "keeps_data",
 ]
 
-# Paths that exist on every machine.
-_EVERYWHERE: Final = frozenset(
+# Paths that exist on every host.
+_SYSTEM_PATHS: Final = frozenset(
     {
         "/", "/etc/group", "/etc/hostname", "/etc/hosts", "/etc/localtime", "/etc/machine-id",
         "/etc/os-release", "/etc/passwd", "/etc/resolv.conf", "/etc/timezone", "/var/log",
     }
 )  # fmt: skip
-_EVERYWHERE_BELOW: Final = (
+_SYSTEM_PATH_PREFIXES: Final = (
     "/dev", "/etc/pki", "/etc/ssl/certs", "/lib/modules", "/proc", "/run", "/sys",
     "/usr/share/ca-certificates", "/usr/share/zoneinfo", "/var/lib/docker", "/var/run",
 )  # fmt: skip
@@ -59,7 +59,7 @@ class NetworkSpec:
         key: The key under `networks:`.
         name: Its full name in the cluster; an external one is looked up by it.
         external: Made by another project or by the operator, never made or removed by this one.
-        internal: No way out of the cluster.
+        internal: No outbound access beyond the cluster.
         attachable: Whether containers that dray does not run may join.
         driver: As the file says it; empty: dray's own.
         driver_opts: Options of the driver.
@@ -85,23 +85,24 @@ class NetworkSpec:
 
 
 def is_everywhere(path: str) -> bool:
-    """Return whether a path exists on every machine, such as `/etc/localtime`."""
+    """Return whether a path exists on every host, such as `/etc/localtime`."""
     path = path.rstrip("/") or "/"
-    return path in _EVERYWHERE or any(
-        path == each or path.startswith(f"{each}/") for each in _EVERYWHERE_BELOW
+    return path in _SYSTEM_PATHS or any(
+        path == prefix or path.startswith(f"{prefix}/") for prefix in _SYSTEM_PATH_PREFIXES
     )
 
 
 def keeps_data(driver: str, driver_opts: StringMap) -> bool:
-    """Return whether data is in a volume itself.
+    """Return whether a volume stores its own data.
 
-    The local driver mounts a `device` if it is told one: memory, a share, a folder, a disk.
+    With a `device` option the local driver only mounts something else: a tmpfs, a network share, a
+    directory or a disk.
     """
     return driver not in ("", "local") or not dict(driver_opts).get("device")
 
 
 def is_in_engine(driver: str, driver_opts: StringMap) -> bool:
-    """Return whether a volume's data is on its node and goes with it; no other engine sees it."""
+    """Return whether a volume's data is local to its node, and is lost with it."""
     return driver in ("", "local") and keeps_data(driver, driver_opts)
 
 
@@ -151,7 +152,7 @@ class ConfigSpec:
 
 @dataclass(frozen=True, slots=True)
 class SecretSpec:
-    """Like a config, but sealed in the store.
+    """A secret: like a config, but encrypted in the store.
 
     Delivered only to nodes that run a task that uses it, never shown.
 

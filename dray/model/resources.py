@@ -1,4 +1,4 @@
-"""The resources of machines and the demands of tasks.
+"""Defines node capacity, and the resource reservations and limits of tasks.
 
 All quantities are integers in the unit of their name, so that sums are exact and nothing is ever
 over-committed by rounding.
@@ -28,12 +28,12 @@ __all__ = [
 ]
 
 GPU_MILLIS_WHOLE: Final = 1000  # a GPU is shared in thousandths
-_COUNTED_MIN: Final = (100, 200 * 1024**2)
+_LOAD_FLOOR: Final = (100, 200 * 1024**2)
 
 
 @dataclass(frozen=True, slots=True)
 class GenericResource:
-    """A countable resource of a node that people named: Compose's `generic_resources`.
+    """A user-defined countable resource of a node: Compose's `generic_resources`.
 
     Attributes:
         kind: Its name, "ssd-slot".
@@ -73,7 +73,7 @@ class GpuRequest:
         count: Devices, >= 1.
         millis_per_gpu: Share of each device in thousandths, 1 to 1000. Below 1000 `count` is 1: one
             device is shared.
-        models: Models that will do, in no order; empty: any.
+        models: Acceptable models, in no order; empty: any.
     """
 
     count: int = 1
@@ -83,14 +83,14 @@ class GpuRequest:
 
 @dataclass(frozen=True, slots=True)
 class ResourceReservations:
-    """What placement sets aside on the node for one replica.
+    """The resources that placement reserves on a node for one replica.
 
     Compose's `deploy.resources.reservations`, and `x-dray`.
 
     Attributes:
         cpu_millis: Thousandths of a CPU, >= 0.
         memory_bytes: Memory, >= 0.
-        disk_bytes: Space in Docker's data folder, >= 0 (`x-dray: {disk: …}`).
+        disk_bytes: Space in Docker's data directory, >= 0 (`x-dray: {disk: …}`).
         pids: Processes, >= 0; from the limit, as Compose has no reservation of them.
         gpu: GPUs, or None.
         generic: Named resources, by `kind`.
@@ -107,11 +107,11 @@ class ResourceReservations:
 
     @property
     def counted(self) -> tuple[int, int]:
-        """CPU (thousandths) and memory (bytes) that a task counts for where loads are compared.
+        """The CPU (thousandths) and memory (bytes) of a task when comparing node loads.
 
         At least 0.1 CPU and 200 MiB, as most tasks reserve nothing.
         """
-        return max(self.cpu_millis, _COUNTED_MIN[0]), max(self.memory_bytes, _COUNTED_MIN[1])
+        return max(self.cpu_millis, _LOAD_FLOOR[0]), max(self.memory_bytes, _LOAD_FLOOR[1])
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,7 +174,7 @@ class DeviceMapping:
 
 @dataclass(frozen=True, slots=True)
 class ResourceLimits:
-    """What one container may use at the most.
+    """The resource limits of one container.
 
     Compose's `deploy.resources.limits` and the older keys beside it.
 
@@ -250,7 +250,7 @@ class NetworkMount:
 
 @dataclass(frozen=True, slots=True)
 class NodeCapacity:
-    """What a node has for tasks, after the reserve for the system has been taken off.
+    """A node's allocatable resources: its capacity minus the system reserve.
 
     Attributes:
         cpu_millis: Thousandths of a CPU.

@@ -1,4 +1,4 @@
-"""A service as it was asked for: how many tasks, where, how reached, how replaced.
+"""Defines the desired state of a service: replicas, placement, networking and update policy.
 
 `ServiceSpec.keeps_tasks_of` decides what a change replaces. `TaskTemplate` makes a task: a change
 in it replaces running ones, but for the restart rule; so does one of `ports` or of the pinned
@@ -55,7 +55,7 @@ GLOBAL_KINDS: Final = frozenset({ServiceModeKind.GLOBAL, ServiceModeKind.GLOBAL_
 """Modes with a task on every node that suits."""
 
 JOB_KINDS: Final = frozenset({ServiceModeKind.REPLICATED_JOB, ServiceModeKind.GLOBAL_JOB})
-"""Modes whose tasks end by themselves."""
+"""Modes whose tasks run to completion."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class ServiceMode:
 
 
 class RestartCondition(enum.Enum):
-    """After which ends a task is started again on the spot."""
+    """Which exits cause a task to be restarted on its node."""
 
     ANY = 1
     ON_FAILURE = 2
@@ -89,10 +89,10 @@ class RestartCondition(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class RestartPolicy:
-    """The node's rule after a container ended (`restart`, `deploy.restart_policy`).
+    """The restart policy of a container (`restart`, `deploy.restart_policy`).
 
     Attributes:
-        condition: After which ends.
+        condition: Which exits cause a restart.
         delay_s: Longest pause before a restart, seconds; 0: the default. The first one if attempts
             are limited.
         attempts_max: Restarts within the window before giving up; None: no limit.
@@ -106,7 +106,7 @@ class RestartPolicy:
     window_s: float = 0.0
 
     def always_restarts(self, *, is_success: bool) -> bool:
-        """Return whether another start follows every end of that kind."""
+        """Return whether every exit of that kind causes a restart."""
         if self.attempts_max is not None or self.condition is RestartCondition.NONE:
             return False
         return not is_success or self.condition is not RestartCondition.ON_FAILURE
@@ -136,7 +136,7 @@ class UpdatePolicy:
         delay_s: Pause between batches, seconds.
         failure_action: What a failure does.
         monitor_s: How long after its start a task's failure counts, seconds.
-        failure_ratio_max: Share of failed tasks that is borne, 0 to 1.
+        failure_ratio_max: Share of failed tasks that is tolerated, 0 to 1.
         order: Stop first or start first.
     """
 
@@ -183,7 +183,7 @@ class Placement:
 
 
 class EndpointMode(enum.Enum):
-    """What a service's name answers: one address that balances, or the replicas' addresses."""
+    """What a service's DNS name resolves to: a virtual IP, or the replicas' addresses."""
 
     VIP = 1
     DNSRR = 2
@@ -269,7 +269,7 @@ class Dependency:
 
 @dataclass(frozen=True, slots=True)
 class TaskTemplate:
-    """All that makes one task; when it changes, running tasks are replaced.
+    """The template of a task; when it changes, running tasks are replaced.
 
     Attributes:
         container: The container.
@@ -329,7 +329,7 @@ class ServiceSpec:
         placement: Where.
         update: How tasks are replaced by a newer revision.
         rollback: How they are put back.
-        endpoint_mode: What the name answers.
+        endpoint_mode: What its DNS name resolves to.
         ports: Ports reachable from outside.
         depends_on: Which services come first, sorted by name.
         labels: Labels of the service itself (`deploy.labels`).
@@ -381,7 +381,7 @@ class ServiceSpec:
 
     @property
     def replicas_most(self) -> int:
-        """The replicas that it may come to have: automatic scaling adds some."""
+        """The highest replica count that it may reach, including autoscaling."""
         bounds = self.dray.autoscale
         if bounds is None or self.mode.is_off:
             return self.mode.replicas
@@ -413,14 +413,16 @@ class ServiceSpec:
         return pin is None or pin.is_adopted
 
     def keeps_tasks_of(self, other: ServiceSpec) -> bool:
-        """Return whether tasks of another revision go on under this one.
+        """Return whether tasks of another revision keep running under this one.
 
-        They do if new ones would be the same. Another restart rule holds for them at once. Only
-        tasks that were begun as singletons run by grants.
+        They do if new ones would be the same. A changed restart policy applies to them at once.
+        Only tasks that were started as singletons run under leases.
         """
         if self.dray.singleton != other.dray.singleton or not self.has_pin_of(other):
             return False
-        if self.ports != other.ports and _asked(self.ports) != _asked(other.ports):
+        if self.ports != other.ports and _without_takeover(self.ports) != _without_takeover(
+            other.ports
+        ):
             return False
         if self.task == other.task:
             return True
@@ -428,6 +430,6 @@ class ServiceSpec:
         return other.task.restart != rule and replace(other.task, restart=rule) == self.task
 
 
-def _asked(ports: tuple[PublishedPort, ...]) -> tuple[PublishedPort, ...]:
-    """Return ports without how nodes come by them, which makes no difference to tasks."""
+def _without_takeover(ports: tuple[PublishedPort, ...]) -> tuple[PublishedPort, ...]:
+    """Return ports without `takes_over`, which does not affect tasks."""
     return tuple(replace(port, takes_over=False) for port in ports)

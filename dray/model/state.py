@@ -1,9 +1,9 @@
-"""What runs, as its owners know it.
+"""Defines assignments: the tasks that the leader tells a node to run, and what they need.
 
-Tasks and their attempts, assignments, and what nodes report of them.
+An assignment comes with the specs, networks, volumes and content references of its tasks.
 
-Three kinds of state never mix: *desired* is `ServiceSpec`; *observed* is what
-nodes report, or unknown; a *verdict* is what the leader concluded for good and stored.
+Three kinds of state are kept apart: *desired* state is `ServiceSpec`; *observed* state is what
+nodes report, or unknown; a *verdict* is a final conclusion that the leader has stored.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ class TaskAssignment:
         task_id: The task.
         slot: Its slot.
         service_revision: Which revision of the service.
-        epoch: Term of the leader that placed it: of two tasks of one slot the one with the higher
-            (epoch, task id) is right.
-        stop: Whether the task is to end; it stays listed until its end was reported.
+        epoch: Term of the leader that placed it. Of two tasks in one slot, the one with the higher
+            (epoch, task id) wins.
+        stop: Whether the task must stop; it stays listed until its exit is reported.
         gpu_ids: GPUs that placement has chosen for it on its node, by the driver's ids.
     """
 
@@ -64,14 +64,15 @@ class TaskSpecEntry:
         template: What each of its tasks runs.
         ports: Ports of the service that are reachable from outside.
         depends_on: Which services come first; the node waits for those that have a task on it.
-        is_job: Its tasks end by themselves: never started from disk, never after a success.
+        is_job: Its tasks run to completion: never restored from disk, never restarted after a
+            success.
         singleton: At most one copy at any time: never started from disk.
-        client_ip_affinity: Connections of one client address through the service's own address go
-            to one replica.
+        client_ip_affinity: Connections of one client address through the service's virtual IP go to
+            one replica.
         is_global: It has one task a node.
         labels: Labels of the service, if placeholders may name them.
-        sleeps: While nobody connects to its first task, the node ends the container, and starts the
-            next one with the next connection.
+        sleeps: Scale to zero: the node stops the first task's container while it has no
+            connections, and starts a new one on the next connection.
     """
 
     service: ServiceKey
@@ -89,13 +90,13 @@ class TaskSpecEntry:
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """All that one node should run. An absent one means *unknown*: the node keeps what it runs.
+    """The tasks that one node should run. Without an assignment, a node keeps what it runs.
 
-    Only an empty one means stop.
+    Only an empty assignment means: stop everything.
 
     Attributes:
-        cluster_id: Whose it is.
-        node_id: Whose share it is.
+        cluster_id: The cluster.
+        node_id: The node.
         epoch: Term of the leader that wrote it.
         mod_revision: Store revision of the write. A node refuses a lower (epoch, mod_revision) than
             it has seen.
@@ -118,7 +119,7 @@ class Assignment:
 
 @dataclass(frozen=True, slots=True)
 class ProjectParts:
-    """What tasks on one node need of their project beside their own service.
+    """The project-level objects that a node's tasks need, such as networks and volumes.
 
     Attributes:
         project: The project.
@@ -127,7 +128,7 @@ class ProjectParts:
         creatable_volumes: Names of Docker volumes that the node may make, as the leader has pinned
             them here. Any other must exist.
         contents: Configs, secrets and registry credentials that tasks on this node use.
-        service_addresses: Own addresses of services that have tasks on this node.
+        service_addresses: Virtual IPs of services that have tasks on this node.
         traffic_shares: Shares of the traffic that revisions get during a canary update.
     """
 
@@ -142,7 +143,7 @@ class ProjectParts:
 
 @dataclass(frozen=True, slots=True)
 class ServiceAddress:
-    """A service's own address in the cluster's range for services."""
+    """A service's virtual IP in the cluster's range for services."""
 
     service: str
     vip: str
@@ -150,7 +151,7 @@ class ServiceAddress:
 
 @dataclass(frozen=True, slots=True)
 class TrafficShare:
-    """What a revision of a service gets of its traffic; those without a share get the rest.
+    """The share of a service's traffic that a revision gets; revisions without one get the rest.
 
     `percent` is for all revisions of the service that have a share together.
     """
@@ -173,7 +174,7 @@ class ContentKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class ContentRef:
-    """Names a piece of content; a node fetches it when a task needs it.
+    """A reference to a config, secret or credential, which a node fetches when a task needs it.
 
     Attributes:
         kind: What it is for.

@@ -1,7 +1,6 @@
-"""The identity of a task, and what its node reports of it.
+"""Defines task identifiers (slot, leader epoch), and the status and usage that nodes report.
 
-Its slot, its term, its attempts. Apart from `state`, whose values hold all that a task runs: who
-lists tasks needs none of that.
+Separate from `state`, so that listing tasks does not import the full task spec.
 """
 
 from __future__ import annotations
@@ -53,7 +52,7 @@ class Epoch:
 
 
 ASLEEP_UNTIL_UNIX_S: Final = 253_370_764_800.0
-"""When the next attempt of a sleeping task is due: in the year 9999, unless somebody connects."""
+"""The next attempt time of a task scaled to zero: the year 9999, unless a client connects."""
 
 NO_EPOCH: Final = Epoch(0, 0)
 """Below every real term."""
@@ -69,7 +68,7 @@ class ServiceKey:
 
 @dataclass(frozen=True, slots=True, order=True)
 class SlotKey:
-    """The numbered place of one replica.
+    """Identifies one replica of a service by its number.
 
     Attributes:
         project: Project.
@@ -89,13 +88,14 @@ class SlotKey:
 
 
 class AttemptState(enum.IntEnum):
-    """How far one container run of a task has come. It only grows within an attempt.
+    """The state of one container run of a task. It only increases within an attempt.
 
-    Waiting states come first, then RUNNING, then the ends. A restart on the spot is a new attempt.
+    Waiting states come first, then RUNNING, then the terminal states. A local restart is a new
+    attempt.
     """
 
     PENDING = 10
-    """Accepted by the node; waits for its dependencies, its turn or its back-off."""
+    """Accepted by the node; waits for its dependencies, its turn or its backoff."""
     PULLING = 20
     """The image is being fetched; not bounded by the start deadline."""
     CREATING = 30
@@ -106,16 +106,16 @@ class AttemptState(enum.IntEnum):
     STOPPING = 60
     """Withdrawn from discovery, draining, or sent its stop signal."""
     COMPLETED = 70
-    """Ended by itself with exit code 0."""
+    """Exited with code 0."""
     FAILED = 80
-    """Ended by itself otherwise, or killed (out of memory)."""
+    """Exited with another code, or was killed (out of memory)."""
     REJECTED = 90
-    """Never ran: image, mount, address, port or Docker said no.
+    """Never ran, because of its image, a mount, an address, a port or a Docker error.
 
     `AttemptReport.reason` says which.
     """
     STOPPED = 100
-    """Ended because it was told to."""
+    """Stopped on request."""
 
 
 TERMINAL_ATTEMPT_STATES: Final = frozenset(
@@ -124,7 +124,7 @@ TERMINAL_ATTEMPT_STATES: Final = frozenset(
 
 
 class Health(enum.Enum):
-    """What the health check says."""
+    """The health check status of a container."""
 
     NONE = 1
     """There is no check."""
@@ -135,28 +135,28 @@ class Health(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class AttemptReport:
-    """What a node knows of the newest attempt of one task; (attempt, state) only grows.
+    """A node's report on the newest attempt of one task; (attempt, state) only increases.
 
     Attributes:
         task_id: The task.
         attempt: Number of the container run, from 1.
-        state: How far it has come.
-        health: What its check says.
+        state: Its state.
+        health: Its health check status.
         container_id: Docker's id; empty before CREATING is done.
         address: IPv4 address in the cluster's range; empty without one.
         address6: IPv6 address; empty without one.
         exit_code: Exit status once it ended by itself, else None.
-        reason: Why it is in this state, for people; empty when there is nothing to say.
-        since_unix_s: When it entered the state, seconds. This and the times below are by the node's
-            wall clock in what a node says, by the leader's in what the leader keeps and tells.
+        reason: Why it is in this state, for display; empty when there is nothing to say.
+        since_unix_s: When it entered the state, seconds. This and the times below use the node's
+            clock in a node's report, and the leader's clock in what the leader stores and serves.
         started_unix_s: When the container started; 0 before that.
         restarts: Attempts that ended by themselves within the restart window.
-        next_attempt_unix_s: When the back-off ends; 0 when no restart is due.
+        next_attempt_unix_s: When the backoff ends; 0 when no restart is due.
         image_digest: Digest that the image reference was resolved to; empty before PULLING is done.
         restarts_total: How often a container of the task ended by itself and was restarted. 0 from
             older nodes.
-        short_runs_s: How long its last containers ran that ended early one after another, oldest
-            first (`dray.crash_loops`). Empty: the last one ran well, or the node is older.
+        short_runs_s: Durations of its last consecutive short runs, oldest first
+            (`dray.crash_loops`). Empty: the last run was healthy, or the node is older.
     """
 
     task_id: TaskId
@@ -185,7 +185,7 @@ class AttemptReport:
 
 @dataclass(frozen=True, slots=True)
 class TaskUsage:
-    """What one task uses. Counters grow from the container's start.
+    """The resource usage of one task. Counters start with the container.
 
     Attributes:
         task_id: The task.

@@ -1,4 +1,4 @@
-"""Small value types that the rest of the model shares."""
+"""Defines `StringMap`, the immutable string-to-string map used throughout the model."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TypeAlias
 __all__ = ["StringMap", "string_map"]
 
 StringMap: TypeAlias = tuple[tuple[str, str], ...]
-"""An immutable, hashable map of text to text: pairs sorted by key, each key once.
+"""An immutable, hashable map of strings: pairs sorted by key, each key once.
 
 `dict(value)` gives a dict.
 """

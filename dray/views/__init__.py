@@ -1,8 +1,8 @@
-"""What a cluster answers, as values: every reply and every part of one, named as in the contract.
+"""Dataclasses for the API's responses and stream messages, named as in the protobuf schema.
 
-Mirrors the replies of `cluster.proto` and what it takes from `stream.proto` and `node.proto`, one
-to one, as `dray.model` mirrors what was asked and what is known. Nobody but `dray.convert` needs
-the generated classes.
+They mirror the responses of `cluster.proto`, and the messages that it uses from `stream.proto` and
+`node.proto`, as `dray.model` mirrors specs and state. Only `dray.convert` needs the generated
+classes.
 """
 
 from typing import TYPE_CHECKING

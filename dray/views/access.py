@@ -1,4 +1,4 @@
-"""Replies about who may take part in a cluster: tokens, certificates and users."""
+"""Defines API responses about access control: tokens, users, CAs and secret encryption keys."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ class TokenKind(enum.Enum):
     """Who may join with a token."""
 
     WORKER = 1
-    """A machine that runs containers."""
+    """A node that runs containers."""
     MANAGER = 2
-    """A machine that also runs a scheduler and a member of the store."""
+    """A node that also runs a scheduler and an etcd member."""
     USER = 3
-    """A person."""
+    """A user."""
 
 
 class Role(enum.Enum):
@@ -50,24 +50,24 @@ class Role(enum.Enum):
     ADMIN = 1
     """Everything."""
     OPERATOR = 2
-    """Nodes and the cluster, and to look at projects; no secrets, nothing inside containers."""
+    """Manages nodes and the cluster, and reads projects; no secrets, no access to containers."""
     DEPLOYER = 3
-    """Everything with the projects whose names match."""
+    """Full access to the projects whose names match."""
     VIEWER = 4
-    """To look at the cluster and at projects; no secrets, nothing inside containers."""
+    """Reads the cluster and projects; no secrets, no access to containers."""
 
 
 @dataclass(frozen=True, slots=True)
 class JoinToken:
-    """What is known of a token. Its secret is known to nobody but who has the token.
+    """The metadata of a join token. Only its holder knows the secret.
 
     Attributes:
         token_id: Identifies it: the beginning of its certificate's digest, 16 hexadecimal digits.
         kind: Who may join with it.
-        user: The user that a person becomes; empty for machines.
-        created_unix_s: When it was made.
-        expires_unix_s: From when on it is refused.
-        uses_left: How often it can still be used; None: as often as it is needed.
+        user: The user that it logs in as; empty for node tokens.
+        created_unix_s: When it was created.
+        expires_unix_s: When it expires.
+        uses_left: How often it can still be used; None: unlimited.
         created_by: Name of the user who made it.
     """
 
@@ -80,22 +80,22 @@ class JoinToken:
     created_by: str = ""
 
     def admits(self, now_unix_s: float) -> bool:
-        """Return whether somebody can still join with it."""
+        """Return whether the token is still valid."""
         return self.expires_unix_s > now_unix_s and self.uses_left != 0
 
 
 @dataclass(frozen=True, slots=True)
 class ManagerKeys:
-    """What makes a machine a manager. Whoever has it can read everything in the store.
+    """The keys that a manager receives on joining; they give full access to the store.
 
     Attributes:
-        secrets_key: Keys that secrets are sealed with, 32 bytes each; the first seals.
-        store_authority: Certificate of the store's own authority, PEM, and while an older one is
-            trusted that one's, as in `dray.access.lineage`.
+        secrets_key: Encryption keys of secrets, 32 bytes each; the first is the current one.
+        store_authority: etcd's CA bundle, PEM, including older CAs that are still trusted, as in
+            `dray.access.lineage`.
         store_authority_key: Its private key, PEM.
         store_urls: Client URLs of the store's members.
-        store_endorsements: Certificates, PEM, in which authorities that are trusted no more name
-            the present one. Until another server starts again, it may trust nothing else.
+        store_endorsements: Certificates, PEM, in which retired CAs cross-sign the current one. A
+            peer that has not restarted may trust only those CAs.
     """
 
     secrets_key: bytes = b""
@@ -111,12 +111,12 @@ class ManagerKeys:
 
 @dataclass(frozen=True, slots=True)
 class JoinResponse:
-    """What a machine or person needs to take part.
+    """The certificate and addresses that a node or user receives on joining.
 
     Attributes:
-        header: Who answered.
+        header: The response header.
         certificate: The signed certificate, PEM.
-        authorities: The authorities whose certificates the cluster trusts, PEM.
+        authorities: The CAs whose certificates the cluster trusts, PEM.
         name: Who the caller is from now on: name of the node or user.
         schedulers: Addresses of schedulers.
         now_unix_s: The scheduler's clock.
@@ -134,7 +134,7 @@ class JoinResponse:
 
 @dataclass(frozen=True, slots=True)
 class RenewCertificateResponse:
-    """A new certificate, and the authorities that the cluster trusts; both PEM."""
+    """A new certificate, and the CAs that the cluster trusts; both PEM."""
 
     header: ResponseHeader = NO_HEADER
     certificate: bytes = b""
@@ -143,7 +143,7 @@ class RenewCertificateResponse:
 
 @dataclass(frozen=True, slots=True)
 class CreateTokenResponse:
-    """A token, and the authority that signs certificates now (PEM), whose key is in its text."""
+    """A token, and the current signing CA (PEM), whose public key goes into the token string."""
 
     header: ResponseHeader = NO_HEADER
     token: JoinToken | None = None
@@ -152,7 +152,7 @@ class CreateTokenResponse:
 
 @dataclass(frozen=True, slots=True)
 class ListTokensResponse:
-    """The tokens that still admit somebody, the newest first."""
+    """The tokens that are still valid, newest first."""
 
     header: ResponseHeader = NO_HEADER
     tokens: tuple[JoinToken, ...] = ()
@@ -160,14 +160,14 @@ class ListTokensResponse:
 
 @dataclass(frozen=True, slots=True)
 class RemoveTokenResponse:
-    """The token has ended."""
+    """The token was revoked."""
 
     header: ResponseHeader = NO_HEADER
 
 
 @dataclass(frozen=True, slots=True)
 class Quota:
-    """Bounds of what some projects may use together, as placement counts it; None: no bound.
+    """A resource quota shared by some projects, counted by reservations; None: unlimited.
 
     Attributes:
         cpu_millis: Reserved thousandths of a CPU.
@@ -182,14 +182,14 @@ class Quota:
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """Somebody who uses the cluster.
+    """A user who uses the cluster.
 
     Attributes:
         name: Lower-case letters, digits, ".", "_", "-" and "@"; at most 63.
         role: What they may do.
         projects: Names of the projects that a deployer may change, with `*` for any text.
         created_unix_s: When the user was added.
-        valid_from_unix_s: Certificates that were made before are refused.
+        valid_from_unix_s: Certificates issued before this time are rejected.
         certified_unix_s: When the user last got a certificate; 0: never.
         quota: What the projects that they may change may use together. None: any amount; in
             `Client.set_user` what the user has, unless the role changes. `Quota()` takes it away.
@@ -229,7 +229,7 @@ class RemoveUserResponse:
 
 @dataclass(frozen=True, slots=True)
 class ClusterAuthority:
-    """An authority of the cluster: its certificates are accepted.
+    """A CA that the cluster trusts.
 
     Attributes:
         authority_id: The beginning of its key's digest, 16 hexadecimal digits.
@@ -244,16 +244,16 @@ class ClusterAuthority:
 
 @dataclass(frozen=True, slots=True)
 class GetAuthorityResponse:
-    """The authorities, and who still needs one that no longer signs.
+    """The trusted CAs, and who still depends on an older one.
 
     Attributes:
-        header: Who answered.
+        header: The response header.
         authorities: The newest first. A new one signs 10 s after it was made.
-        nodes: Names of the nodes that have not shown a certificate of the one that signs.
+        nodes: Names of the nodes that have not presented a certificate from the signing CA.
         users: Names of the users whose last certificate is of an older one.
-        tokens: Ids of the tokens that were made with an older one, and end with it.
-        managers: Addresses of the managers whose etcd needs an older authority of its own, or still
-            trusts one.
+        tokens: Ids of the tokens that were created with an older CA, and expire with it.
+        managers: Addresses of the managers whose etcd needs an older CA of its own, or still trusts
+            one.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -266,13 +266,13 @@ class GetAuthorityResponse:
 
 @dataclass(frozen=True, slots=True)
 class ReplaceAuthorityResponse:
-    """The authorities afterwards.
+    """The CAs after a rotation.
 
     Attributes:
-        header: Who answered.
+        header: The response header.
         authorities: The newest first.
-        managers: Addresses of the managers for which etcd keeps its own authority: an older release
-            runs there.
+        managers: Addresses of the managers for which etcd keeps its own CA: an older release runs
+            there.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -282,15 +282,15 @@ class ReplaceAuthorityResponse:
 
 @dataclass(frozen=True, slots=True)
 class RetireAuthoritiesResponse:
-    """The authority that is left, and who has to join or log in again.
+    """The CA that is left, and who has to join or log in again.
 
     Attributes:
-        header: Who answered.
+        header: The response header.
         authorities: As in `GetAuthorityResponse`.
         nodes: Names of nodes that have to join again.
         users: Names of users who have to log in again.
-        tokens: Ids of tokens that have ended.
-        managers: Addresses of the managers whose etcd starts again, one after the other.
+        tokens: Ids of tokens that are no longer valid.
+        managers: Addresses of the managers whose etcd restarts, one at a time.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -303,12 +303,12 @@ class RetireAuthoritiesResponse:
 
 @dataclass(frozen=True, slots=True)
 class SecretsKey:
-    """A key that secrets are sealed with in the store; the key itself is never told.
+    """The metadata of an encryption key for stored secrets, without the key itself.
 
     Attributes:
         number: Names it: the beginning of its digest.
-        created_unix_s: When it was made; 0: with the cluster.
-        is_sealing: It seals what is stored from now on.
+        created_unix_s: When it was created; 0: with the cluster.
+        is_sealing: It is the current key, which encrypts new data.
     """
 
     number: int
@@ -318,12 +318,12 @@ class SecretsKey:
 
 @dataclass(frozen=True, slots=True)
 class GetSecretsKeysResponse:
-    """The keys that secrets are sealed with, and how far their replacement is.
+    """The encryption keys of secrets, and the progress of their rotation.
 
     Attributes:
-        header: Who answered.
+        header: The response header.
         keys: The newest first.
-        left: Secrets, credentials and authorities that are still sealed with an older one.
+        left: Secrets, credentials and CAs that are still encrypted with an older one.
         schedulers: Addresses of the schedulers that have not written the newest into their file.
     """
 

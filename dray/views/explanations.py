@@ -1,4 +1,4 @@
-"""Why a service is not as it should be."""
+"""Defines the API response that explains why a service has pending or restarting tasks."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ class RestartExplanation:
 
 @dataclass(frozen=True, slots=True)
 class ExplainServiceResponse:
-    """Why a service is not as it should be.
+    """Why a service is not in its desired state.
 
     Attributes:
-        header: Who answers.
-        service: How it is.
+        header: The response header.
+        service: Its status.
         pending: Slots without a task, grouped by the same reasons.
         restarting: Slots whose tasks do not stay up.
         scaling: How it is scaled automatically; None: it is not.

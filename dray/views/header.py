@@ -1,4 +1,4 @@
-"""Who answered, and from when: the first field of every reply."""
+"""Defines the header of every API response: the cluster, scheduler and store revision."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ _NO_REVISION = StoreRevision(0)
 
 @dataclass(frozen=True, slots=True)
 class ResponseHeader:
-    """Who answered, and from when.
+    """Identifies the scheduler that responded and the store revision of the response.
 
     Attributes:
         cluster_id: The cluster that answered.
         generation: How often it was restored from a backup, from 1. Store revisions of different
             generations do not compare.
-        store_revision: Revision as of which the reply holds.
+        store_revision: The store revision that the response reflects.
         scheduler_id: The scheduler that answered.
         is_observed: Observed state came from a leader. False: none could be asked, and everything
             observed in the reply is *unknown*, not "not running".
-        warnings: Things to tell the user that are no errors, one sentence each; at most 100.
+        warnings: Warnings for the user, one sentence each; at most 100.
         scheduler_addresses: Of the running schedulers, at most 16; empty from older releases.
     """
 
@@ -38,4 +38,4 @@ class ResponseHeader:
 
 
 NO_HEADER = ResponseHeader()
-"""Of a reply that is still being made; whoever sends it puts the real one in its place."""
+"""A placeholder, replaced with the real header when the response is sent."""

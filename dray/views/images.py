@@ -1,4 +1,4 @@
-"""Images that nodes are given, or fetch: `dray up` needs no other streams than these."""
+"""Defines API messages for uploading, pulling and inspecting images on nodes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class ImageIdentity:
 
 @dataclass(frozen=True, slots=True)
 class LoadImageResponse:
-    """A node has an image: bytes of the archive that it took; 0: it had the image already."""
+    """The result of an image upload: bytes received, or 0 if the node already had the image."""
 
     header: ResponseHeader = NO_HEADER
     copied_bytes: int = 0
@@ -36,7 +36,7 @@ class LoadImageResponse:
 
 @dataclass(frozen=True, slots=True)
 class ImageFetch:
-    """An image that a node is to fetch from its registry, unless it has it.
+    """An image that a node should pull, unless it already has it.
 
     Attributes:
         reference: Its reference, as tasks name it.
@@ -52,7 +52,7 @@ class ImageFetch:
 
 @dataclass(frozen=True, slots=True)
 class FetchImageResponse:
-    """How far the fetching of an image is, bytes; a total of 0 is not known yet."""
+    """The progress of an image pull, in bytes; a total of 0 is not known yet."""
 
     header: ResponseHeader | None = None
     done_bytes: int = 0

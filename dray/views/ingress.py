@@ -1,4 +1,4 @@
-"""The routes of the cluster's proxies, and their certificates."""
+"""Defines API responses about ingress routes, their traffic and their certificates."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__ = ["GetIngressResponse", "RouteStatus", "RouteTraffic"]
 
 @dataclass(frozen=True, slots=True)
 class RouteTraffic:
-    """How a route is used: averages over the last minute.
+    """The traffic of a route, averaged over the last minute.
 
     Attributes:
         requests_per_s: Requests a second.
@@ -27,15 +27,15 @@ class RouteTraffic:
 
 @dataclass(frozen=True, slots=True)
 class RouteStatus:
-    """A route, and how its certificate is.
+    """A route and the status of its certificate.
 
     Attributes:
         service: The service that it leads to.
         route: The route.
         issuer: Who issued its certificate, or is asked to: "acme URL", "local", "secret PROJECT/KEY
             DIGEST". Empty: it needs none, or there are no proxies.
-        ends_unix_s: Until when its certificate holds; 0: there is none.
-        problem: Why the last try to get another one failed; empty: it did not.
+        ends_unix_s: When its certificate expires; 0: there is none.
+        problem: Why the last attempt to obtain a certificate failed; empty: it did not.
         traffic: How it is used; None: not known, as where a password is asked for.
     """
 
@@ -52,11 +52,11 @@ class GetIngressResponse:
     """The routes of the cluster's proxies.
 
     Attributes:
-        header: Who answers.
+        header: The response header.
         is_enabled: There are proxies: `dray ingress enable` was run.
         routes: By project and service.
-        authority: Certificate of the authority for names that are not public, PEM; empty: none was
-            needed yet.
+        authority: Certificate of the CA for names that are not public, PEM; empty: none was needed
+            yet.
     """
 
     header: ResponseHeader = NO_HEADER

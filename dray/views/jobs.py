@@ -1,4 +1,4 @@
-"""Replies about jobs and their runs."""
+"""Defines API responses about jobs and their runs."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ __all__ = ["Job", "ListJobsResponse", "Run", "RunOptions", "RunServiceResponse",
 
 @dataclass(frozen=True, slots=True)
 class RunOptions:
-    """What a run does otherwise than its service. What is empty is the service's.
+    """Overrides for one run of a service; empty fields keep the service's values.
 
     Attributes:
         command: The command and its arguments.
         entrypoint: In place of the entry point. Without a `command` the service's has no effect.
         environment: Further variables as NAME=value.
         user: User that runs it.
-        working_dir: Folder to run it in.
-        without_dependencies: Begin whatever the service depends on.
+        working_dir: Directory to run it in.
+        without_dependencies: Start without waiting for the service's dependencies.
         name: A name of its own in DNS.
     """
 
@@ -34,7 +34,7 @@ class RunOptions:
 
 @dataclass(frozen=True, slots=True)
 class RunServiceResponse:
-    """The run that was made: the service that it is while it is under way, and its number."""
+    """The run that was created: the name of its temporary service, and its number."""
 
     header: ResponseHeader = NO_HEADER
     run: str = ""
@@ -44,7 +44,7 @@ class RunServiceResponse:
 
 @dataclass(frozen=True, slots=True)
 class StopRunResponse:
-    """A run is being ended."""
+    """The run is being stopped."""
 
     header: ResponseHeader = NO_HEADER
     is_repeated: bool = False
@@ -56,15 +56,15 @@ class Run:
 
     Attributes:
         number: Its number; 0: it began when the job was applied.
-        due_unix_s: The tick that it ran for; 0: none.
-        created_unix_s: When it was made.
+        due_unix_s: The scheduled time that it ran for; 0: none.
+        created_unix_s: When it was created.
         started_unix_s: When its first container started; 0: none has.
-        ended_unix_s: When its last container ended; 0: it is under way.
-        exit_code: 0: all of it completed; else that of the first slot that failed. None: it is
-            under way.
+        ended_unix_s: When its last container ended; 0: it is in progress.
+        exit_code: 0: all of it completed; else that of the first slot that failed. None: it is in
+            progress.
         reason: Why it failed, or what it waits for; may be empty.
         nodes: Names of the nodes that it ran on; ids of those that are gone.
-        by: Who asked for it; empty: it is not known.
+        by: Who asked for it; empty: unknown.
     """
 
     number: int = 0
@@ -87,9 +87,9 @@ class Job:
         service: Its name.
         schedule: When it runs, as `ServiceExtensions` has it; empty: once when it is applied.
         timezone: Where the schedule is read; empty: UTC.
-        next_unix_s: Its next tick; 0: none is due.
-        waits_unix_s: A tick that waits for the end of the run before it; 0: none does.
-        skipped_unix_s: The last tick that it did not run for; 0: there was none.
+        next_unix_s: Its next scheduled time; 0: none.
+        waits_unix_s: The scheduled time of a run that waits for the previous one; 0: none.
+        skipped_unix_s: The last scheduled time that was skipped; 0: none.
         skipped_reason: Why it did not.
         runs: The last ones, newest first.
     """

@@ -1,4 +1,4 @@
-"""Positions in a stream of log lines, from which a broken one goes on without loss."""
+"""Tracks read positions in a log stream, so that a broken stream resumes without losing lines."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from dray.views.streams import LogLine, LogPosition, LogQuery
 
 __all__ = ["LogPositions"]
 
-_ATTEMPTS_KEPT: Final = 2  # of a task: as many as its node keeps the output of
+_ATTEMPTS_KEPT: Final = 2  # per task: as many as its node keeps logs of
 
 
 class LogPositions:
     """How far the lines of a stream were read, by task and attempt."""
 
     def __init__(self, positions: Iterable[LogPosition] = ()) -> None:
-        """Begin where earlier streams came to."""
+        """Start from the positions of earlier streams."""
         self._positions: dict[TaskId, dict[int, LogPosition]] = {}
         for position in positions:
             self._put(position)
 
     def note(self, lines: Iterable[LogLine]) -> None:
-        """Note lines that were read, in the order in which they came."""
+        """Record lines that were read, in arrival order."""
         for line in lines:
             before = self._positions.get(line.task_id, {}).get(line.attempt)
             is_same = before is not None and before.unix_ns == line.unix_ns
@@ -38,15 +38,15 @@ class LogPositions:
             del attempts[min(attempts)]
 
     def rest_of(self, query: LogQuery, began_unix_s: float) -> LogQuery:
-        """Return the query for what is left of another one.
+        """Return the query that resumes another one.
 
         Args:
-            query: What was asked for at first.
-            began_unix_s: When: of an attempt of which no line was read before, all since then is
-                wanted if no earlier line was (a tail of 0), and all that there is otherwise.
+            query: The original query.
+            began_unix_s: When it was made. For attempts with no lines read yet, a tail of 0 resumes
+                from this time; any other tail reads all lines.
         """
         since_s = query.since_unix_s
         if query.tail == 0:
             since_s = began_unix_s if since_s is None else max(since_s, began_unix_s)
-        read_to = tuple(each for task in self._positions.values() for each in task.values())
+        read_to = tuple(position for task in self._positions.values() for position in task.values())
         return replace(query, tail=None, since_unix_s=since_s, read_to=read_to)

@@ -1,4 +1,4 @@
-"""Replies about machines, and about what they see of one another."""
+"""Defines API responses about nodes, gossip membership and rebalancing."""
 
 from __future__ import annotations
 
@@ -46,17 +46,17 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A node: its registry entry and how it is.
+    """A node's record and status.
 
     Attributes:
         record: Its registry entry.
-        condition: What the leader holds it to be; UNKNOWN without a leader.
+        condition: The leader's assessment of it; UNKNOWN without a leader.
         condition_since_unix_s: Since when.
         condition_reason: Why, one sentence.
-        faults: What is wrong with it beside that.
-        info: What it said of itself when it connected; None: unknown.
-        usage: What it uses; None: unknown.
-        reserved: What placement has set aside on it.
+        faults: Further problems.
+        info: The description that it sent when it connected; None: unknown.
+        usage: Its resource usage; None: unknown.
+        reserved: Resources reserved by its tasks.
         tasks: Number of its tasks.
         revision: Revision of the registry entry, for `if_revision`.
     """
@@ -75,7 +75,7 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class Orphan:
-    """One container that no assignment explains: its task, slot and newest attempt."""
+    """A container that belongs to no assignment: its task, slot and newest attempt."""
 
     task_id: TaskId
     slot: SlotKey | None = None
@@ -84,7 +84,7 @@ class Orphan:
 
 @dataclass(frozen=True, slots=True)
 class GetNodeResponse:
-    """One node, its orphans, and what other nodes' probes find of it."""
+    """One node, its orphaned containers, and the results of other nodes' probes of it."""
 
     header: ResponseHeader = NO_HEADER
     node: Node | None = None
@@ -112,7 +112,7 @@ class UpdateNodeResponse:
 
 @dataclass(frozen=True, slots=True)
 class RemoveNodeResponse:
-    """Slots that are planned elsewhere."""
+    """The slots that move to other nodes."""
 
     header: ResponseHeader = NO_HEADER
     moved: tuple[SlotKey, ...] = ()
@@ -120,7 +120,7 @@ class RemoveNodeResponse:
 
 @dataclass(frozen=True, slots=True)
 class RemoveOrphansResponse:
-    """The orphans that end."""
+    """The orphaned containers that are being removed."""
 
     header: ResponseHeader = NO_HEADER
     orphans: tuple[Orphan, ...] = ()
@@ -134,15 +134,15 @@ class GossipMember:
         node_id: Its id.
         name: Its name; empty: not known.
         address: Where it is.
-        life: Its life.
+        life: The boot number of its daemon.
         incarnation: Its incarnation.
-        state: What the node holds it to be.
+        state: Its membership state.
         seen: What the node's own probes found last; None: it has not probed it yet.
-        last_contact_s: Age of the last direct contact; None: never in this life.
-        heard: What others say of it; None: nothing.
-        heard_from: Who says so; None: itself.
+        last_contact_s: Age of the last direct contact; None: none since the daemon started.
+        heard: Its state as reported by others; None: no report.
+        heard_from: The reporter; None: the member itself.
         rtt_s: Median round-trip time of the last probes; None: none answered.
-        flaps: How often it was taken for dead and came back, in this node's life.
+        flaps: How often it was declared dead and came back since this node's daemon started.
         since_s: How long its state has been the same.
     """
 
@@ -163,7 +163,7 @@ class GossipMember:
 
 @dataclass(frozen=True, slots=True)
 class MembersAnswer:
-    """What a node's gossip holds of all members, at most 1,000 in a message."""
+    """A node's gossip member list, at most 1,000 members per message."""
 
     members: tuple[GossipMember, ...] = ()
 
@@ -177,10 +177,10 @@ class ListMembersResponse:
 
 
 class RebalanceGoal(enum.Enum):
-    """What a plan of moves aims at."""
+    """The goal of rebalancing."""
 
     EVEN = 1
-    """Even out the nodes."""
+    """Balance the load across nodes."""
     COMPACT = 2
     """Empty as many nodes as possible."""
 
@@ -196,14 +196,14 @@ class PlanRebalanceResponse:
 
 @dataclass(frozen=True, slots=True)
 class RebalanceSettings:
-    """What the cluster moves by itself, and when.
+    """The settings of automatic rebalancing.
 
     Attributes:
-        mode: For services that do not say it themselves.
+        mode: The default for services that set none.
         goal: What it aims at.
-        from_minute: The part of the day in which it acts, in minutes after midnight, UTC; it also
-            acts whenever that begins. The same as `until_minute`: at any time, and only for nodes
-            that joined or returned.
+        from_minute: Start of the daily window, in minutes after midnight UTC; rebalancing also runs
+            whenever the window opens. Equal to `until_minute`: at any time, but only for nodes that
+            joined or returned.
         until_minute: Its end, 0 to 1,439.
     """
 
@@ -215,18 +215,18 @@ class RebalanceSettings:
 
 @dataclass(frozen=True, slots=True)
 class RebalanceRun:
-    """Moves that belong together: a user asked for them, or the cluster began them by itself.
+    """One rebalancing operation, requested by a user or started automatically.
 
     Attributes:
         run_id: Its id.
         goal: What it aims at.
-        reason: Why it began, for people.
-        by: The user who asked for it; empty: the cluster itself, or it is not known.
+        reason: Why it began, for display.
+        by: The user who asked for it; empty: the cluster itself, or unknown.
         started_unix_s: When it began.
         ended_unix_s: When it ended; 0: it goes on.
         moved: Tasks that have moved.
         failed: Tasks that stayed where they were, since their successor did not run.
-        moves: Tasks that are on the move.
+        moves: Moves in progress.
     """
 
     run_id: RequestId
@@ -242,7 +242,7 @@ class RebalanceRun:
 
 @dataclass(frozen=True, slots=True)
 class GetRebalancingResponse:
-    """What the cluster moves by itself, and the last moves, which may go on, or None."""
+    """The automatic rebalancing settings, and the latest operation, if any."""
 
     header: ResponseHeader = NO_HEADER
     settings: RebalanceSettings = RebalanceSettings()
@@ -251,7 +251,7 @@ class GetRebalancingResponse:
 
 @dataclass(frozen=True, slots=True)
 class UpdateRebalancingResponse:
-    """What holds from now on, and the id of the moves that were begun; None: none were."""
+    """The new settings, and the id of the operation that was started, if any."""
 
     header: ResponseHeader = NO_HEADER
     settings: RebalanceSettings = RebalanceSettings()

@@ -1,4 +1,4 @@
-"""Replies about projects and services, and about changes to them."""
+"""Defines API responses about projects, services, rollouts and deployment plans."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class SpecChange:
 
     Attributes:
         path: In the words of the Compose file: "deploy.replicas", "environment.TOKEN".
-        before: Its value before, for people; empty: it was not set. Secrets are never shown.
+        before: Its value before, for display; empty: it was not set. Secrets are never shown.
         after: Its value after.
         replaces_tasks: It replaces running tasks.
     """
@@ -100,7 +100,7 @@ class PlannedActionKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class PlannedAction:
-    """One action of a plan: which node the slot has and gets (empty: none), by name, and why."""
+    """One action of a plan: a slot, its old and new node names (empty: none), and the reason."""
 
     kind: PlannedActionKind
     slot: SlotKey
@@ -111,7 +111,7 @@ class PlannedAction:
 
 @dataclass(frozen=True, slots=True)
 class RefusalCount:
-    """How many nodes were refused for one reason: a constant phrase, and a sentence on it."""
+    """How many nodes placement rejected for one reason: a constant phrase, and a description."""
 
     reason: str
     nodes: int = 0
@@ -120,7 +120,7 @@ class RefusalCount:
 
 @dataclass(frozen=True, slots=True)
 class NodeRefusal:
-    """Everything that stands against one node, with the numbers."""
+    """All reasons why placement rejected one node, with figures."""
 
     node: str
     reasons: tuple[str, ...] = ()
@@ -172,7 +172,7 @@ class Project:
 
 
 class RolloutState(enum.Enum):
-    """How far a rollout is."""
+    """The state of a rolling update."""
 
     RUNNING = 1
     PAUSED = 2
@@ -184,15 +184,14 @@ class RolloutState(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class CanaryStatus:
-    """How far a canary update is.
+    """The progress of a canary update.
 
     Attributes:
         step: Number of the step, from 1.
         steps: Number of steps.
-        percent: Per cent of the traffic that the new revision gets now.
-        until_unix_s: When the next step is due; 0: when all its tasks are ready, or when somebody
-            says so.
-        is_held: It waits for somebody to promote it.
+        percent: Percent of the traffic that the new revision gets now.
+        until_unix_s: When the next step is due; 0: when all its tasks are ready, or on promotion.
+        is_held: It waits for a user to promote it.
         old_requests: Requests that the cluster's proxies sent to the old revision, lately.
         old_errors: Those of them that failed.
         new_requests: Requests to the new revision.
@@ -218,7 +217,7 @@ class Rollout:
         state: How far.
         from_revision: Revision that is replaced.
         to_revision: Revision that replaces it.
-        updated: Slots that have the new revision and are well.
+        updated: Slots that run the new revision and are healthy.
         total: Slots in all.
         failed: New tasks that failed.
         started_unix_s: When it began.
@@ -239,20 +238,20 @@ class Rollout:
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """A service: what was asked and how it is.
+    """A service's desired state and status.
 
     Attributes:
         record: The revision asked for.
         slots: Number of slots in each state that occurs.
         desired: Slots asked for; of a global service, nodes that fit.
         is_converged: Every slot runs the newest revision and is healthy, or, where nothing checks
-            that, has run for the update's monitoring time, and no rollout is under way. A slot that
-            has completed counts when its restart policy leaves it at that; of a job, all must.
+            that, has run for the update's monitoring time, and no rollout is in progress. A slot
+            that has completed counts when its restart policy leaves it at that; of a job, all must.
         rollout: The replacement of its tasks; None: there never was one.
         problems: Why slots are not as asked for, most frequent first, then what images they wait
             for; at most 10.
-        watched_until_unix_s: It is as asked but for the time that its tasks must have run: when
-            that is over, by the scheduler's clock. 0: something else is missing, or nothing.
+        watched_until_unix_s: If only the monitoring period keeps it from being converged: when that
+            ends, by the scheduler's clock. Otherwise 0.
         failed: Slots that have failed and are not run again until the service is changed.
     """
 
@@ -268,14 +267,14 @@ class Service:
 
 @dataclass(frozen=True, slots=True)
 class ApplyProjectResponse:
-    """What was done, or would be.
+    """The changes that a deployment made, or would make.
 
     Attributes:
-        header: Who answers.
+        header: The response header.
         revision: The project's revision afterwards.
         services: One entry a service that the project has or had.
         actions: With `dry_run`: what the leader would do, as of now.
-        unplaced: With `dry_run`: slots for which there is no room.
+        unplaced: With `dry_run`: slots that fit on no node.
         is_repeated: The same `request_id` had been carried out before: this is its result.
     """
 
@@ -289,7 +288,7 @@ class ApplyProjectResponse:
 
 @dataclass(frozen=True, slots=True)
 class GetProjectResponse:
-    """One project: how it is, and what was asked for it. Contents of secrets are empty."""
+    """One project's status and spec. Contents of secrets are empty."""
 
     header: ResponseHeader = NO_HEADER
     project: Project | None = None
@@ -363,7 +362,7 @@ class RestartServicesResponse:
 
 @dataclass(frozen=True, slots=True)
 class ListRevisionsResponse:
-    """A service's kept revisions, newest first."""
+    """A service's revision history, newest first."""
 
     header: ResponseHeader = NO_HEADER
     revisions: tuple[ServiceRecord, ...] = ()
@@ -382,7 +381,7 @@ class DiffRevisionsResponse:
 
 @dataclass(frozen=True, slots=True)
 class PromoteServiceResponse:
-    """Which update goes on; `service.revision` is the one that the service keeps."""
+    """The update that was promoted; `service.revision` is unchanged."""
 
     header: ResponseHeader = NO_HEADER
     service: ServiceChange | None = None

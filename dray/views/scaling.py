@@ -1,4 +1,4 @@
-"""How services are scaled automatically."""
+"""Defines the autoscaling status of a service in API responses."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ __all__ = ["ScalingWish", "ServiceScaling"]
 
 @dataclass(frozen=True, slots=True)
 class ScalingWish:
-    """How many replicas one target of automatic scaling asks for.
+    """The replica count that one autoscaling target recommends.
 
     Attributes:
         target: Its key below `x-dray.autoscale`: "cpu_percent".
-        goal: What it aims at for each replica.
-        measured: What each replica has on average; None: it is not known.
-        replicas: What it asks for; None: it is not known, and nothing shrinks meanwhile.
-        problem: Why it is not known.
+        goal: The target value per replica.
+        measured: What each replica has on average; None: unknown.
+        replicas: The recommendation; None: unknown, which blocks scaling down.
+        problem: Why unknown.
     """
 
     target: str
@@ -28,14 +28,15 @@ class ScalingWish:
 
 @dataclass(frozen=True, slots=True)
 class ServiceScaling:
-    """How a service is scaled automatically.
+    """The autoscaling status of a service.
 
     Attributes:
         replicas_min: Fewest replicas.
         replicas_max: Most replicas.
         replicas: What was decided on.
-        replicas_held: The highest wish of the last five minutes: it shrinks to no fewer.
-        wishes: The last wishes; the highest counts.
+        replicas_held: The highest recommendation of the last five minutes, a floor for scaling
+            down.
+        wishes: The latest recommendations; the highest wins.
     """
 
     replicas_min: int

@@ -1,4 +1,4 @@
-"""The state of a slot."""
+"""Defines the summary state of a slot (one replica of a service) in API responses."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ __all__ = ["SlotState", "SlotStateCount"]
 
 
 class SlotState(enum.Enum):
-    """How a slot is, seen from what was asked for."""
+    """The state of a slot relative to its desired state."""
 
     PENDING = 1
     """It has no task yet; the reason says why."""
@@ -19,13 +19,13 @@ class SlotState(enum.Enum):
     """Its task runs; its check, if it has one, does not say unhealthy."""
     UNHEALTHY = 4
     FAILED = 5
-    """Its task failed and waits for its next attempt, or for good."""
+    """Its task failed and waits for its next attempt, or permanently."""
     COMPLETED = 6
-    """A job's task that ended well."""
+    """A job's task that succeeded."""
     STOPPING = 7
     """Its task is being stopped and has no successor."""
     UNKNOWN = 8
-    """It has a task, and nobody can say how it is."""
+    """It has a task whose state is unknown."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Replies about the cluster as a whole."""
+"""Defines API responses about cluster status: the leader, schedulers, etcd and node counts."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class ConditionCount:
 
 @dataclass(frozen=True, slots=True)
 class LeaderStatus:
-    """Who leads.
+    """The current leader.
 
     Attributes:
         scheduler_id: Its id.
@@ -87,7 +87,7 @@ class EtcdStatus:
 
 @dataclass(frozen=True, slots=True)
 class RoundStatus:
-    """One round of the leader.
+    """One scheduling round of the leader.
 
     Attributes:
         unix_s: When it ended.
@@ -95,9 +95,9 @@ class RoundStatus:
         created: Tasks created.
         stopped: Tasks stopped.
         moved: Slots moved.
-        unplaced: Slots without room.
+        unplaced: Slots that fit on no node.
         conflicts: Conflicts at the commit: other writers were first, and it was planned again.
-        reason: What woke it.
+        reason: What triggered it.
     """
 
     unix_s: float = 0.0
@@ -112,7 +112,7 @@ class RoundStatus:
 
 @dataclass(frozen=True, slots=True)
 class GetClusterInfoResponse:
-    """Which cluster this is, and what the scheduler that answered is."""
+    """The cluster's record, and the version of the scheduler that responded."""
 
     header: ResponseHeader = NO_HEADER
     cluster: ClusterRecord | None = None
@@ -130,19 +130,19 @@ class UpdateClusterResponse:
 
 @dataclass(frozen=True, slots=True)
 class GetStatusResponse:
-    """How the cluster is.
+    """The status of the cluster.
 
     Attributes:
-        header: Who answers.
+        header: The response header.
         leader: None: there is none.
         schedulers: Those that the leader or the store knows, at most 16.
         etcd: The servers of etcd, at most 16.
         nodes: Number of nodes in each condition that occurs; all UNKNOWN without a leader.
         slots: Number of slots in each state that occurs.
         last_round: The leader's; None: none was made yet, or there is no leader.
-        orphans: Containers on all nodes that no assignment explains.
-        problems: What is set aside because the leader can make nothing of it: projects, nodes and
-            stored records, one sentence each.
+        orphans: Containers on all nodes that belong to no assignment.
+        problems: Projects, nodes and stored records that the leader skips because it cannot process
+            them, one sentence each.
     """
 
     header: ResponseHeader = NO_HEADER

@@ -1,4 +1,4 @@
-"""What the engines of nodes store: images, volumes, and what builds keep."""
+"""Defines API messages for listing and removing the images, volumes and build cache of nodes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class StoredImage:
 
     Attributes:
         image_id: The engine's id of it, "sha256:…".
-        tags: Its names with tags: "nginx:1.29". None: a newer image has got them.
+        tags: Its tags: "nginx:1.29". Empty: a dangling image.
         digests: Its names with the digests that registries know it by.
         size_bytes: Its size, with layers that other images have as well.
         shared_bytes: Size of those layers; None: not asked for, or not known.
@@ -52,7 +52,7 @@ class StoredVolume:
         driver: Its driver.
         project: Project that it belongs to; empty: dray has not made it.
         key: Its key under `volumes:` in the project's file.
-        created_unix_s: When it was made; 0: not known.
+        created_unix_s: When it was created; 0: not known.
         size_bytes: Size of its files; None: not asked for, or not known.
         users: Containers that mount it, running or not: "shop/web.1", or their names; at most 10.
         generation: Generation of this copy, from 1; 0: not known.
@@ -84,8 +84,7 @@ class StorageAnswer:
     Attributes:
         images: Its images.
         volumes: Its volumes.
-        build_cache_bytes: Size of what is kept for the next build; None: not asked for, or not
-            known.
+        build_cache_bytes: Size of the build cache; None: not requested, or unknown.
     """
 
     images: tuple[StoredImage, ...] = ()
@@ -100,7 +99,7 @@ class StorageRemoval:
     Attributes:
         images: By names with tags or digests, or by ids; an image goes with its last name.
         volumes: With their data, by Docker's names.
-        build_cache: What is kept for the next build.
+        build_cache: Also remove the build cache.
     """
 
     images: tuple[str, ...] = ()
@@ -110,10 +109,10 @@ class StorageRemoval:
 
 @dataclass(frozen=True, slots=True)
 class StorageRemoved:
-    """What became of one thing that was to be removed.
+    """The outcome of removing one image or volume, or the build cache.
 
     Attributes:
-        name: Its name, as it was given; empty: what is kept for builds.
+        name: Its name, as it was given; empty: the build cache.
         problem: Why it stays; empty: it is gone.
         freed_bytes: What became free; 0: not known.
     """
@@ -133,14 +132,14 @@ class ListStorageResponse:
 
 @dataclass(frozen=True, slots=True)
 class MoveVolumeResponse:
-    """A volume's data is considered on another node."""
+    """The volume is now recorded on another node."""
 
     header: ResponseHeader = NO_HEADER
 
 
 @dataclass(frozen=True, slots=True)
 class RemoveStorageResponse:
-    """What became of one thing that was to be removed."""
+    """The outcome of one removal."""
 
     header: ResponseHeader | None = None
     removed: StorageRemoved | None = None
@@ -151,7 +150,7 @@ class RecoverVolumeResponse:
     """The lost copy of a volume was given up, or another copy is the current one.
 
     Attributes:
-        header: Who answers.
+        header: The response header.
         volume: Docker's name of the volume, or the path of a bind mount.
         previous_node: Name of the node whose copy was the current one.
         stale_nodes: Names of the nodes that keep a stale copy.

@@ -1,4 +1,4 @@
-"""Messages of logs, commands and copies, and explanations of names."""
+"""Defines API messages for logs, exec, file copies, port forwarding and DNS diagnostics."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class TaskTarget:
-    """Which running container: of a task, or of a slot of a service (0: the lowest that runs).
+    """Selects a running container by task id, or by service and slot (0: the lowest running).
 
-    With `task_id` only `project` counts beside it: a deployer has to name the task's.
+    With `task_id`, only `project` is also used: a deployer must name the task's project.
     """
 
     task_id: TaskId | None = None
@@ -75,10 +75,10 @@ class LogQuery:
         since_unix_s: Lines at or after this time only; None: no bound.
         until_unix_s: Lines before this time only; None: no bound.
         follow: Go on with new lines, and with tasks that replace those that end.
-        read_to: How far earlier streams of the same query came, at most 65,536 attempts: what they
-            brought is left out. `tail` does not count for these attempts.
-        kept_since_unix_s: From schedulers to nodes: what nodes keep of jobs that ended before this
-            time is of an earlier project with the same name.
+        read_to: Resume positions from earlier streams of the same query, at most 65,536 attempts.
+            Lines up to them are skipped, and `tail` does not apply to these attempts.
+        kept_since_unix_s: Set by schedulers for nodes: saved logs of jobs that ended before this
+            time belong to an earlier project with the same name.
     """
 
     project: str
@@ -131,7 +131,7 @@ class LogLines:
 
 @dataclass(frozen=True, slots=True)
 class LogNotice:
-    """That lines are missing and why: about a task, a node, or (both None) the whole query."""
+    """A notice of missing lines, about a task, a node, or (both None) the whole query."""
 
     task_id: TaskId | None = None
     node_id: NodeId | None = None
@@ -140,7 +140,7 @@ class LogNotice:
 
 @dataclass(frozen=True, slots=True)
 class StreamLogsResponse:
-    """Lines in time order as far as one pass over the nodes allows, and what to know of them."""
+    """A batch of log lines, merged by time across nodes where possible, and notices."""
 
     header: ResponseHeader | None = None
     lines: tuple[LogLine, ...] = ()
@@ -163,7 +163,7 @@ class ExecStart:
         target: The container.
         command: The command and its arguments; not empty.
         user: User that runs it; empty: the container's.
-        working_dir: Folder to run it in; empty: the container's.
+        working_dir: Directory to run it in; empty: the container's.
         environment: Further variables as NAME=value.
         tty: Give it a terminal: stderr comes as stdout.
         stdin: Standard input will be sent.
@@ -184,7 +184,7 @@ class ExecStart:
 
 @dataclass(frozen=True, slots=True)
 class ExecInput:
-    """What goes to a command: exactly one field is set."""
+    """One input message of an exec: exactly one field is set."""
 
     stdin: bytes | None = None
     stdin_end: bool | None = None
@@ -194,7 +194,7 @@ class ExecInput:
 
 @dataclass(frozen=True, slots=True)
 class ExecOutput:
-    """What comes from a command: exactly one field is set; `exit_code` comes last."""
+    """One output message of an exec: exactly one field is set; `exit_code` comes last."""
 
     stdout: bytes | None = None
     stderr: bytes | None = None
@@ -210,8 +210,9 @@ class VolumeTarget:
         node: The node, by name or id.
         name: Docker's name of it.
         project: Project that it belongs to; empty: dray has not made it. Another one is refused.
-        is_emptied: The archive replaces all that it has, once verified; refused while it is in use.
-        made: How to make it where there is none; set by the scheduler, from the project.
+        is_emptied: The archive replaces its whole content, once verified; refused while it is in
+            use.
+        made: The spec to create it from if it is missing; set by the scheduler, from the project.
         is_new: With `is_emptied`: refused if the volume exists.
     """
 
@@ -229,12 +230,12 @@ class CopyOptions:
 
     Attributes:
         target: The container.
-        path: Absolute path in the container: the folder to unpack into, or what to pack.
+        path: Absolute path in the container: the directory to unpack into, or what to pack.
         keep_owner: Keep owner and group of the archive.
         follow_links: Pack what a symbolic link points at, not the link.
-        volume: A volume, in place of a container; `path` is that in the volume.
+        volume: A volume, instead of a container; `path` is that in the volume.
         is_exact: Read the whole volume with all metadata and a checksum, where the node can.
-        is_manifest: Read the manifest of the whole volume in place of an archive.
+        is_manifest: Read the manifest of the whole volume instead of an archive.
     """
 
     target: TaskTarget
@@ -299,7 +300,7 @@ class DnsAnswer:
         code: "NOERROR", "NXDOMAIN", "SERVFAIL" …
         records: In presentation form.
         endpoints: Every endpoint that was considered.
-        source: Where the answer comes from: "endpoints", "node", "upstream 192.0.2.1", "cache".
+        source: Where the response comes from: "endpoints", "node", "upstream 192.0.2.1", "cache".
         is_last_resort: Nothing usable was left: the last running endpoints are served.
     """
 
@@ -313,7 +314,7 @@ class DnsAnswer:
 
 @dataclass(frozen=True, slots=True)
 class ExplainDnsResponse:
-    """What a node's DNS answers: the node that was asked, and its answer."""
+    """What a node's DNS answers: the node that was asked, and its response."""
 
     header: ResponseHeader = NO_HEADER
     node: str = ""

@@ -1,4 +1,4 @@
-"""Replies about tasks."""
+"""Defines API responses about tasks."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Task:
 
     Attributes:
         slot: The slot.
-        state: How the slot is.
+        state: The slot's state.
         task_id: Its task; None: it has none yet, and the fields about a task are empty too.
         node_id: The task's node.
         node_name: Name of that node.
@@ -29,13 +29,13 @@ class Task:
         reason: Why it is in this state, one sentence; empty: nothing to say.
         is_stopping: It is told to stop.
         usage: What it uses, when asked for; None: not asked for, or unknown.
-        runs_revision: The newest revision that the task runs: one that changed only numbers or
-            policies leaves tasks as they are. 0: not told by an older scheduler.
+        runs_revision: The newest revision that the task matches; one that changed only counts or
+            policies keeps its tasks. 0: the scheduler is too old to report it.
         ports: What its service publishes.
-        traffic_percent: Per cent of the service's traffic that its revision gets during a canary
+        traffic_percent: Percent of the service's traffic that its revision gets during a canary
             update; None: there is none.
-        is_unheard: Nothing comes back from its node at the moment, which is not judged yet: prefer
-            other tasks.
+        is_unheard: Its node is not responding but has not been declared down yet: prefer other
+            tasks.
         is_crash_looping: Its container keeps exiting and is restarted. `state` tells how the
             current container is.
         is_replaced: It is history: a task that was replaced, or an earlier container of a task.

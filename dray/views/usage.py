@@ -1,4 +1,4 @@
-"""What nodes and the slots on them have used in the last hour."""
+"""Defines API messages for the last hour's resource usage of nodes and their slots."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class UsageQuery:
 
 @dataclass(frozen=True, slots=True)
 class UsageSeries:
-    """Averages of equal times, the newest last; all are equally long.
+    """Time series of averages over equal intervals, newest last; all have the same length.
 
     Attributes:
         cpu_millis: Thousandths of a CPU.
@@ -53,11 +53,11 @@ class SlotUsage:
 
 @dataclass(frozen=True, slots=True)
 class UsageHistory:
-    """What was used on one node.
+    """The usage history of one node.
 
     Attributes:
         step_s: Time between two values.
-        machine: The machine; its traffic and connections are those of its slots.
+        machine: The host; its traffic and connections are those of its slots.
         slots: The slots that were asked for.
     """
 

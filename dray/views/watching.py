@@ -1,4 +1,4 @@
-"""Messages of a watch, and events."""
+"""Defines the API messages of watch streams and event lists."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class WatchKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class ObjectChange:
-    """One object as it is now, or its end: then only what names it is set. Exactly one is set."""
+    """The current state of exactly one object; if it was deleted, only its name is set."""
 
     is_deleted: bool = False
     project: Project | None = None
@@ -38,12 +38,12 @@ class ObjectChange:
 
 @dataclass(frozen=True, slots=True)
 class WatchResponse:
-    """Objects and their changes, and how far the stream is.
+    """A batch of objects or changes in a watch stream.
 
     Attributes:
         header: Its `store_revision` is the one to resume after.
-        is_reset: Forget all that is known: everything is sent again.
-        is_complete: All objects as they are have been sent; changes follow.
+        is_reset: Discard all previous state: everything is sent again.
+        is_complete: The initial state has been sent in full; changes follow.
         changes: In their order, at most 1,000.
     """
 
