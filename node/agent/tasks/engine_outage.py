@@ -43,17 +43,20 @@ class EngineOutage:
         self._clock = clock
         self._wake = wake
         self._suspects: dict[str, Correction] = {}  # by container id
+        self._unstarted: set[str] = set()  # suspects whose start is repeated after a reboot
         self._added = Signal()
 
     def note_exit(self, container_id: str) -> None:
         """Note that the kernel has reported the exit of a container's process."""
         self._suspects[container_id] = _EXITED
+        self._unstarted.discard(container_id)
         self._added.send()
 
     def note_reboot(self) -> None:
         """Note that none of the stored containers runs, which is reported at once."""
         states = self._tasks.states.values()
         self._suspects = {state.container_id: _REBOOTED for state in states if state.container_id}
+        self._unstarted = self._suspects.keys() - self._list_running()
         self._tasks.correct(self._suspects)
         self._added.send()
 
@@ -69,10 +72,15 @@ class EngineOutage:
                 await self._added.wait(self._added.number)
             await self._clock.sleep(CHECK_INTERVAL_S)
             states = self._tasks.states.values()
-            self._keep_only({state.container_id for state in states if not state.is_ended})
+            active = {state.container_id for state in states if not state.is_ended}
+            self._keep_only(active - (self._unstarted & self._list_running()))
             if self._suspects and not await self._is_engine_responding():
                 self._tasks.correct(self._suspects)
                 self._finish_stops()
+
+    def _list_running(self) -> set[str]:
+        states = self._tasks.states.values()
+        return {state.container_id for state in states if state.state is AttemptState.RUNNING}
 
     def _keep_only(self, container_ids: Set[str]) -> None:
         """Forget all other suspects, and their corrections."""

@@ -9,6 +9,7 @@ import pytest
 from dray.model import AttemptState, Health
 from dray.node.agent.disk.data_folder import Disk
 from dray.node.agent.tasks import engine_outage
+from dray.node.runtime.fake.adapter import FakeRuntime
 from tests.node_agent import a_task
 from tests.unit.node.agent.test_agent import FakeRig
 
@@ -62,3 +63,19 @@ async def test_after_a_reboot_no_stored_task_is_reported_as_serving(rig, monkeyp
         rig.engine.come_back()
         await rig.assign(a_task(1))
         assert (await rig.reached(AttemptState.RUNNING, attempt=2)).health is Health.NONE
+
+
+async def test_a_start_that_a_reboot_interrupted_ends_in_a_serving_task(rig, monkeypatch):
+    """The same container starts after the reboot, so it must not stay marked as not running."""
+    with monkeypatch.context() as patch:
+        patch.setattr(FakeRuntime, "start", lambda *_: asyncio.get_running_loop().create_future())
+        async with rig.daemon():
+            await rig.assign(a_task(1))
+            await rig.reached(AttemptState.STARTING)
+    rig.engine.reboot()
+    monkeypatch.setattr(Disk, "boot_id", lambda _: "another boot")
+    async with rig.daemon():
+        await rig.assign(a_task(1))
+        await rig.reached(AttemptState.RUNNING, attempt=1)
+        await rig.until(lambda: rig.report().health is Health.NONE, "the task serves")
+        assert not rig.report().reason
