@@ -23,7 +23,7 @@ from benchmarks.soak.timeline import (
 )
 
 EVENT_DELAY_S: Final = 2.0  # an engine logs a signal after it has sent it
-# A grant survives 8 s without its daemon, less the second between renewals and one to reconnect.
+# A singleton's lease survives 7 s without its daemon, less a second to reconnect.
 GRANT_SURVIVES_S: Final = 6.0
 REPAIR_S: Final = 45.0  # to detect a loss, pull the image, start, and pass a health check
 _JOBS: Final = ("migrate", "backup")

@@ -93,7 +93,8 @@ class Timeline:
             if container := self.containers.get(signal.container):
                 container.signalled = min(container.signalled, signal.at)
         for gone in self.all(Exited):
-            if container := self.containers.get(gone.container):
+            # A start that a power cut interrupted is repeated with the same container.
+            if (container := self.containers.get(gone.container)) and gone.at >= container.start.at:
                 container.exited = min(container.exited, gone.at)
                 container.last_seen = max(container.last_seen, gone.last_seen)
 

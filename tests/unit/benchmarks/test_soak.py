@@ -295,3 +295,8 @@ def test_plan_follows_the_seed_and_deals_every_kind() -> None:
     assert first_steps(1, set(Kind)) == first_steps(1, set(Kind)) != first_steps(2, set(Kind))
     assert {step.kind for step in first_steps(1, set(Kind))} == set(Kind)
     assert {step.kind for step in first_steps(1, {Kind.BLIP})} == {Kind.BLIP}
+
+
+def test_a_container_that_starts_again_after_a_power_cut_is_running():
+    """The kernel listed it before the cut, but the engine's start event is the later one."""
+    assert check([*sound_history(), Exited(5, "web.1@10", 4.9)]) == []
