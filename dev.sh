@@ -253,7 +253,7 @@ verb_demo() {
 }
 
 verb_test() {
-  ready "${HOSTS[@]}" "${COMPILERS[@]}" "${PROXIES[@]}" shellcheck tmux
+  ready "${HOSTS[@]}" "${COMPILERS[@]}" "${PROXIES[@]}" shellcheck tmux curl
   [ "$(id -u)" -eq 0 ] || sudo -v || die "the layers that make hosts need root"
   exec "$python_bin" -m tests.layers "$@"
 }

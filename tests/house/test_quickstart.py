@@ -35,3 +35,13 @@ def test_the_firewall_lets_all_ports_through() -> None:
     gossip = NodeSettings.model_fields["gossip_port"].default
     assert opened == {"tcp": f"{API_PORT}:{PEER_PORT}", "udp": f"{TUNNEL_PORT},{gossip}"}
     assert API_PORT < gossip < STORE_PORT < PEER_PORT
+
+
+def test_there_is_one_way_to_install() -> None:
+    """The README, the tutorial and the installation guide show the same commands."""
+    install = [one_machine(README, "apt install "), one_machine(README, "python3 -m venv ")]
+    pages = [
+        (tree.TOP / "docs" / name).read_text() for name in ("tutorial.md", "guides/install.md")
+    ]
+    for text in (*pages, three_machines(README)[1].script):
+        assert all(command in text for command in install)
