@@ -1,1 +1,1 @@
-"""What the leader does: the election, its rounds, and the store's upkeep."""
+"""Leader election, and the leader's loops: scheduling rounds, autoscaling and etcd maintenance."""

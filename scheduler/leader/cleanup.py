@@ -1,9 +1,9 @@
-"""Completes large changes whose writer died, and deletes what nothing refers to.
+"""Finishes multi-transaction changes whose writer crashed, and garbage-collects unused keys.
 
-A change that holds and was not carried out completely (`store/core/staging.py`) is completed. Parts
-of one that never took effect are deleted once they are older than any writer may need them
-(`CommitLimits.ahead_s`); environments that no revision of a service uses any more, at once. Each
-deletion compares what it deletes: a writer that is about to use it has stored it again.
+A staged change that was committed but not fully applied (`store/core/staging.py`) is completed. The
+parts of one that was never committed are deleted once no writer can still need them
+(`CommitLimits.ahead_s`). Environments that no service revision uses are deleted at once. Each
+deletion compares the key's revision, because a writer that is about to use a key rewrites it.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ __all__ = ["EVERY_S", "KEPT_S", "Leftovers", "clean_up"]
 
 EVERY_S: Final = 10.0
 KEPT_S: Final = 360.0  # longer than `CommitLimits.ahead_s`
-_STAGED: Final = prefix_of(Kind.STAGED)
+_STAGED_PREFIX: Final = prefix_of(Kind.STAGED)
 
 
 class Leftovers:
     """Finds unfinished changes and unused keys by comparing successive snapshots."""
 
     def __init__(self) -> None:
-        """Start without a look."""
-        self._since: dict[str, tuple[StoreRevision, float]] = {}
+        """Start with no previous snapshot."""
+        self._unused_since: dict[str, tuple[StoreRevision, float]] = {}
         self._pending: frozenset[str] = frozenset()
 
     def unfinished(self, snapshot: Snapshot) -> list[str]:
-        """Return the projects whose change was unfinished at the last look already."""
+        """Return the projects whose change was already unfinished in the previous snapshot."""
         before = self._pending
-        self._pending = frozenset(each.change_id for each in snapshot.pending.values())
-        return [name for name, each in snapshot.pending.items() if each.change_id in before]
+        self._pending = frozenset(change.change_id for change in snapshot.pending.values())
+        return [name for name, change in snapshot.pending.items() if change.change_id in before]
 
     def due(self, snapshot: Snapshot, now_s: float) -> list[tuple[str, StoreRevision]]:
         """Return the keys to delete, with the revisions that they must still have.
@@ -49,28 +49,31 @@ class Leftovers:
             snapshot: What is stored.
             now_s: Monotonic time.
         """
-        before, self._since = self._since, {}
-        found = []
-        for key, is_over in _unused(snapshot):
+        before, self._unused_since = self._unused_since, {}
+        deletable = []
+        for key, is_obsolete in _unused_keys(snapshot):
             revision = snapshot.mod_revisions[key]
             since = before.get(key, (revision, now_s))
             if since[0] != revision:
                 since = (revision, now_s)
-            self._since[key] = since
-            if is_over or now_s - since[1] >= KEPT_S:
-                found.append((key, revision))
-        return found
+            self._unused_since[key] = since
+            if is_obsolete or now_s - since[1] >= KEPT_S:
+                deletable.append((key, revision))
+        return deletable
 
 
-def _unused(snapshot: Snapshot) -> Iterator[tuple[str, bool]]:
+def _unused_keys(snapshot: Snapshot) -> Iterator[tuple[str, bool]]:
     """Yield keys that nothing refers to, and whether they can be deleted at once."""
     used = frozenset(snapshot.environment_keys.values())
     for key in snapshot.environments:
         if key not in used:
             yield key, _is_older_than_project(snapshot, key)
-    changes = {each.change_id for each in snapshot.pending.values()}
+    changes = {change.change_id for change in snapshot.pending.values()}
     for key in snapshot.mod_revisions:
-        if key.startswith(_STAGED) and key[len(_STAGED) :].partition("/")[0] not in changes:
+        if (
+            key.startswith(_STAGED_PREFIX)
+            and key[len(_STAGED_PREFIX) :].partition("/")[0] not in changes
+        ):
             yield key, False
     for address, owner in snapshot.vips.items():
         if owner not in snapshot.services:
@@ -97,9 +100,11 @@ async def clean_up(store: Store, mirror: Mirror, *, clock: Clock, log: Logger) -
                 log.info("change finished", project=project, reason="its writer left it unfinished")
             due = leftovers.due(snapshot, clock.monotonic_s())
             for start in range(0, len(due), PART_KEYS_MAX):
-                part = due[start : start + PART_KEYS_MAX]
-                compares = tuple(Compare(key, CompareField.MOD_REVISION, at) for key, at in part)
-                deletes = tuple(Delete(key) for key, _ in part)
+                batch = due[start : start + PART_KEYS_MAX]
+                compares = tuple(
+                    Compare(key, CompareField.MOD_REVISION, revision) for key, revision in batch
+                )
+                deletes = tuple(Delete(key) for key, _ in batch)
                 await store.commit(Txn(compares, deletes, applies_once=True))
             if due:
                 log.info("leftovers removed", count=len(due))

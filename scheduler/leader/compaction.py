@@ -28,11 +28,11 @@ GROWTH_BYTES: Final = 268_435_456
 
 
 class Compaction:
-    """Decides up to which revision to compact, from regular looks at the store."""
+    """Decides up to which revision to compact, from periodic samples of the store."""
 
     def __init__(self) -> None:
-        """Start without a look."""
-        self._looks: deque[tuple[float, StoreRevision]] = deque()
+        """Start with no samples."""
+        self._samples: deque[tuple[float, StoreRevision]] = deque()
         self._compacted_at_s: float | None = None
         self._size_bytes = 0
 
@@ -44,21 +44,21 @@ class Compaction:
             size_bytes: Size of the largest server's database.
             now_s: Monotonic time.
         """
-        if self._looks and revision < self._looks[-1][1]:
-            self._looks.clear()  # an older store, restored from a backup
-        self._looks.append((now_s, revision))
+        if self._samples and revision < self._samples[-1][1]:
+            self._samples.clear()  # an older store, restored from a backup
+        self._samples.append((now_s, revision))
         if self._compacted_at_s is None:
             self._compacted_at_s, self._size_bytes = now_s, size_bytes
         has_grown = size_bytes - self._size_bytes >= GROWTH_BYTES
         if not has_grown and now_s - self._compacted_at_s < EVERY_S:
             return None
         keep_s = KEEP_MIN_S if has_grown else KEEP_S
-        found: StoreRevision | None = None
-        while self._looks and now_s - self._looks[0][0] >= keep_s:
-            found = self._looks.popleft()[1]
-        if found is not None:
+        target: StoreRevision | None = None
+        while self._samples and now_s - self._samples[0][0] >= keep_s:
+            target = self._samples.popleft()[1]
+        if target is not None:
             self._compacted_at_s, self._size_bytes = now_s, size_bytes
-        return found
+        return target
 
 
 async def compact_store(
@@ -70,7 +70,7 @@ async def compact_store(
     while True:
         status = await store.status()
         metrics.observe_store(status)
-        alarms = _complain(status, alarms, log)
+        alarms = _log_new_alarms(status, alarms, log)
         size_bytes = max((member.size_bytes for member in status.members), default=0)
         revision = compaction.due(mirror.revision, size_bytes, clock.monotonic_s())
         if revision is not None:
@@ -83,7 +83,7 @@ async def compact_store(
         await clock.sleep(LOOK_EVERY_S)
 
 
-def _complain(
+def _log_new_alarms(
     status: StoreStatus, known: frozenset[tuple[str, str]], log: Logger
 ) -> frozenset[tuple[str, str]]:
     """Log new alarms, and return all current ones."""

@@ -1,7 +1,7 @@
-"""Sends nodes their assignments: what a round has committed, and what they have missed.
+"""Pushes assignments to nodes: those just committed, and any that a node has missed.
 
-Level-triggered: each round compares the assignments in the store with those that nodes were sent
-last, so that what an earlier leader committed, or a round that was cut short, reaches them as well.
+Dispatch is level-triggered: each round compares the stored assignments with those last sent, so
+commits of an earlier leader or of an interrupted round also reach the nodes.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey, differing
 
 __all__ = ["Dispatch", "Pushes"]
 
-_TURN_S: Final = 0.005  # between two chances for other tasks to run
+_YIELD_INTERVAL_S: Final = 0.005  # time between yields to the event loop
 
 
 class Pushes(Protocol):
     """Sends assignments to nodes and remembers the newest of each, as `NodeStreams` does."""
 
     def push(self, push: AssignmentPush) -> None:
-        """Send a node its assignment, now or when it connects; of several the latest."""
+        """Send a node its assignment, now or when it connects; the latest one wins."""
         ...
 
     @property
@@ -37,7 +37,7 @@ class Pushes(Protocol):
 
 
 class Dispatch:
-    """Sends the assignments of one term."""
+    """Sends assignments to nodes during one leader term."""
 
     def __init__(self, streams: Pushes, clock: Clock) -> None:
         """Start without a snapshot."""
@@ -51,10 +51,10 @@ class Dispatch:
         Args:
             snapshot: What is stored.
         """
-        due = _behind(snapshot, self._streams.pushes)
+        due = _nodes_with_newer_assignment(snapshot, self._streams.pushes)
         if self._last is not None:
             changed = _changed_projects(self._last, snapshot)
-            due |= _affected(snapshot, self._streams.pushes, changed)
+            due |= _nodes_of_projects(snapshot, self._streams.pushes, changed)
         await self._push_all(snapshot, sorted(due))
         self._last = snapshot
         return len(due)
@@ -74,7 +74,7 @@ class Dispatch:
             pins: Volumes that were pinned since the snapshot.
             rollouts: What was stored of updates since then.
         """
-        fresh = {each.node_id: each for each in assignments}
+        fresh = {assignment.node_id: assignment for assignment in assignments}
         volume_pins = {**snapshot.volume_pins, **pins} if pins else snapshot.volume_pins
         newest = {**snapshot.rollouts, **rollouts} if rollouts else snapshot.rollouts
         await self._push_all(
@@ -83,36 +83,40 @@ class Dispatch:
         )
 
     async def _push_all(self, snapshot: Snapshot, node_ids: Iterable[NodeId]) -> None:
-        turn_at_s = self._clock.monotonic_s() + _TURN_S
+        yield_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S
         for node_id in node_ids:
             push = assignment_push(snapshot, node_id)
             assert push is not None, node_id
             self._streams.push(push)
-            if self._clock.monotonic_s() >= turn_at_s:
+            if self._clock.monotonic_s() >= yield_at_s:
                 await self._clock.sleep(0)
-                turn_at_s = self._clock.monotonic_s() + _TURN_S
+                yield_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S
 
 
-def _behind(snapshot: Snapshot, pushes: Mapping[NodeId, AssignmentPush]) -> set[NodeId]:
+def _nodes_with_newer_assignment(
+    snapshot: Snapshot, pushes: Mapping[NodeId, AssignmentPush]
+) -> set[NodeId]:
     """Return the nodes whose stored assignment is newer than the one that they were sent.
 
     It may be older as well: then the mirror is behind.
     """
-    others = [
+    mismatched = [
         assignment
         for node_id, assignment in snapshot.assignments.items()
         if (push := pushes.get(node_id)) is None
         or push.assignment.mod_revision != assignment.mod_revision
     ]
     return {
-        each.node_id
-        for each in others
-        if each.node_id in snapshot.nodes
-        and ((push := pushes.get(each.node_id)) is None or push.assignment.version < each.version)
+        stored.node_id
+        for stored in mismatched
+        if stored.node_id in snapshot.nodes
+        and (
+            (push := pushes.get(stored.node_id)) is None or push.assignment.version < stored.version
+        )
     }
 
 
-def _affected(
+def _nodes_of_projects(
     snapshot: Snapshot, pushes: Mapping[NodeId, AssignmentPush], changed: set[str]
 ) -> set[NodeId]:
     """Return the nodes that have the stored assignment, with tasks of projects that changed."""
@@ -128,18 +132,18 @@ def _affected(
     }
 
 
-def _share(snapshot: Snapshot, key: ServiceKey) -> int | None:
+def _canary_share(snapshot: Snapshot, key: ServiceKey) -> int | None:
     rollout = snapshot.rollouts.get(key)
     return rollout.canary.share if rollout is not None and rollout.canary is not None else None
 
 
 def _changed_projects(before: Snapshot, after: Snapshot) -> set[str]:
-    """Return the projects of which something changed that their nodes are sent."""
+    """Return the projects that changed in a way that affects what their nodes are sent."""
     changed = set(differing(before.projects, after.projects))
     changed |= {key.project for key in differing(before.services, after.services)}
     changed |= {
         key.project
         for key in differing(before.rollouts, after.rollouts)
-        if _share(before, key) != _share(after, key)
+        if _canary_share(before, key) != _canary_share(after, key)
     }
     return changed | {key.project for key in differing(before.volume_pins, after.volume_pins)}

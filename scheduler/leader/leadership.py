@@ -1,4 +1,4 @@
-"""Tells the API and nodes who leads, and what this scheduler knows while it leads."""
+"""Exposes the current leader, and the leader's in-memory state, to the API and node services."""
 
 from __future__ import annotations
 
@@ -47,20 +47,20 @@ class SchedulerLeadership:
         """Return the leader; None: there is none, as far as this scheduler knows."""
         if not self._mirror.revision:
             return None
-        found = self._mirror.snapshot.leader
-        if found is None:
+        current = self._mirror.snapshot.leader
+        if current is None:
             return None
-        record = found.record
+        record = current.record
         is_mine = record.scheduler_id == self._scheduler_id
         if is_mine and self._streams is None:
-            return None  # the key of an earlier term or life
+            return None  # the key is from an earlier term or process
         try:
             address = parse_host_port(record.address)
         except InvalidRequest:
             return None  # written by a newer version in another format
         return LeaderInfo(
             record.scheduler_id,
-            Epoch(record.generation, found.create_revision),
+            Epoch(record.generation, current.create_revision),
             address,
             record.node_id,
             record.since_unix_s,
@@ -68,7 +68,7 @@ class SchedulerLeadership:
         )
 
     def begin(self, streams: NodeStreams) -> None:
-        """Lead from now on."""
+        """Start a leader term with empty state."""
         self._streams = streams
         self._last_round = None
         self._pending = {}
@@ -81,9 +81,9 @@ class SchedulerLeadership:
         self.refresh()
 
     def end(self) -> None:
-        """Lead no longer."""
+        """End the leader term."""
         self._streams = None
-        self._become(None)
+        self._publish(None)
 
     def refresh(
         self,
@@ -95,16 +95,18 @@ class SchedulerLeadership:
         tasks: TaskIndex | None = None,
         replaced: Mapping[ServiceKey, tuple[Task, ...]] | None = None,
     ) -> None:
-        """Publish new reports of nodes, and the results of a round if there was one.
+        """Publish new node reports, and the results of a round if there was one.
+
+        An argument of None keeps the previous value.
 
         Args:
-            last_round: The round; None: as before, here and below.
-            pending: Why slots got no node in it.
-            notes: What it left alone or let wait, by subject.
+            last_round: The round's status.
+            pending: Why slots could not be placed.
+            notes: What the round skipped or postponed, by subject.
             planned: The store revision that it was planned from.
-            problems: The projects and nodes that are left alone, with the reasons.
+            problems: The projects and nodes that are skipped, with the reasons.
             tasks: The assigned tasks that it was planned from.
-            replaced: The last tasks that were replaced, by service.
+            replaced: The most recently replaced tasks, by service.
         """
         if self._streams is None:
             return
@@ -116,7 +118,7 @@ class SchedulerLeadership:
         self._tasks = self._tasks if tasks is None else tasks
         self._replaced = self._replaced if replaced is None else replaced
         observations = self._streams.observations
-        self._become(
+        self._publish(
             LeaderMemory(
                 observations.observed(),
                 usage=observations.usage(),
@@ -138,7 +140,7 @@ class SchedulerLeadership:
         )
 
     def note_scaling(self, scaling: Mapping[ServiceKey, ServiceScaling]) -> None:
-        """Publish how services are scaled automatically."""
+        """Publish the autoscaling state of services."""
         self._scaling = scaling
         self.refresh()
 
@@ -149,10 +151,10 @@ class SchedulerLeadership:
         return Counter(node.condition for node in self._memory.observed.nodes.values())
 
     def memory(self) -> LeaderMemory | None:
-        """Return what this scheduler knows as the leader; None: it does not lead."""
+        """Return the leader's in-memory state; None if this scheduler does not lead."""
         streams, memory = self._streams, self._memory
         if streams and memory and streams.observations.unheard() != memory.unheard:
-            self.refresh()  # who balances by what he is told here cannot wait for the next round
+            self.refresh()  # clients balance load by this, and cannot wait for the next round
         return self._memory
 
     async def wait_memory(self, after: LeaderMemory | None) -> LeaderMemory | None:
@@ -172,7 +174,7 @@ class SchedulerLeadership:
             raise NotLeader("another scheduler leads")
         await self._streams.remove_orphans(node_id, task_ids)
 
-    def _become(self, memory: LeaderMemory | None) -> None:
+    def _publish(self, memory: LeaderMemory | None) -> None:
         self._memory = memory
         event, self._changed = self._changed, asyncio.Event()
         event.set()

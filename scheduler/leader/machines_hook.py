@@ -1,4 +1,4 @@
-"""Tells the operator's own tool when machines are missing or idle (the setting `on_scale`)."""
+"""Runs the operator's `on_scale` command when the cluster needs more nodes or has idle ones."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from dray.scheduler.store.mirror import Mirror
 __all__ = ["MachinesHook"]
 
 EVERY_S: Final = 5.0
-LIMIT_S: Final = 120.0  # for one call; the next one waits for its end
+LIMIT_S: Final = 120.0  # per call; calls never overlap
 
 
 class MachinesHook:
-    """The calls of that tool in one term, one at a time."""
+    """Calls the `on_scale` command during one leader term, one call at a time."""
 
     def __init__(
         self,
@@ -40,16 +40,16 @@ class MachinesHook:
         clock: Clock,
         log: Logger,
     ) -> None:
-        """Prepare it; `run` does it.
+        """Store the dependencies; `run` does the work.
 
         Args:
-            command: The command, as in a shell. It reads the wish as JSON.
-            fence: Holds as long as this scheduler leads.
-            store: Takes the events.
-            mirror: Copy of the store.
-            memory: Returns what the leader knows; None: it does not lead any more.
-            clock: Its clocks.
-            log: Gets a line for each call.
+            command: The command line, split as by a shell. It reads a recommendation as JSON.
+            fence: A comparison that holds while this scheduler leads.
+            store: Stores the events.
+            mirror: The in-memory copy of the store.
+            memory: Returns the leader's in-memory state; None after the term.
+            clock: The clock.
+            log: Logs each call.
         """
         self._argv = shlex.split(command)
         self._fence = fence
@@ -58,33 +58,33 @@ class MachinesHook:
         self._memory = memory
         self._clock = clock
         self._log = log
-        self._wishes = Wishes()
+        self._recommender = Wishes()
 
     async def run(self) -> None:
-        """Look every `EVERY_S`, and call the tool when there is a wish, until cancelled."""
+        """Poll every `EVERY_S`, and call the command for each recommendation, until cancelled."""
         while True:
             await self._clock.sleep(EVERY_S)
             try:
-                await self._look()
+                await self._check_capacity()
             except DrayError as error:
                 self._log.warning("cannot check the need for machines", error=str(error))
 
-    async def _look(self) -> None:
+    async def _check_capacity(self) -> None:
         memory, now_s = self._memory(), self._clock.monotonic_s()
         if memory is None:
             return
         pending = memory.pending_reasons
-        wish = self._wishes.next(self._mirror.snapshot, memory.observed, pending, now_s)
+        wish = self._recommender.next(self._mirror.snapshot, memory.observed, pending, now_s)
         if wish is not None:
-            await self._tell(wish)
+            await self._run_command(wish)
 
-    async def _tell(self, wish: Wish) -> None:
-        """Call the tool; an event says what was wished for, and whether it failed."""
-        told = json.dumps(dataclasses.asdict(wish)).encode()
-        failure = await failure_of(self._argv, LIMIT_S, told)
+    async def _run_command(self, wish: Wish) -> None:
+        """Run the command, and store an event with the recommendation and any error."""
+        payload = json.dumps(dataclasses.asdict(wish)).encode()
+        failure = await failure_of(self._argv, LIMIT_S, payload)
         self._log.info("on_scale was called", wish=wish.wish, error=failure)
-        names = [str(each["service"]) for each in wish.services]
-        names += [str(each["name"]) for each in wish.machines]
+        names = [str(service["service"]) for service in wish.services]
+        names += [str(node["name"]) for node in wish.machines]
         why = f"{'waiting' if wish.services else 'idle'}: {', '.join(names[:5])}"
         message = f"{wish.wish} machines wanted ({why})"
         level = EventLevel.WARNING if failure else EventLevel.INFO

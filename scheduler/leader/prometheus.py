@@ -1,6 +1,6 @@
-"""Asks a Prometheus for the result of a query: a service of the project, or a host that is allowed.
+"""Queries Prometheus for an autoscaling metric, at a service of the project or an allowed host.
 
-A service is asked in one of its containers, so that it needs no published port.
+A service is reached through a relay into one of its containers, so it needs no published port.
 """
 
 from __future__ import annotations
@@ -26,32 +26,32 @@ from dray.views import PortTarget, TaskTarget
 __all__ = ["Neighbour", "ask_prometheus"]
 
 Neighbour = Callable[[str], AssignedTask | None]
-"""Returns a task that serves, of the service with a name in the same project; None: there is none.
+"""Returns a serving task of the named service in the same project; None if it has none.
 
 Raises:
     KeyError: There is no such service.
 """
 
-_BYTES_MAX: Final = 65_536  # of an answer; one with a number has 100
+_RESPONSE_BYTES_MAX: Final = 65_536  # a response with one number has about 100
 _READ_BYTES: Final = 16_384
 
 
 async def ask_prometheus(
     target: PrometheusTarget, allowed: Iterable[str], neighbour: Neighbour, relays: RelayBroker
 ) -> Answer:
-    """Ask for the result of a query.
+    """Run an instant query, and return its result.
 
     Args:
-        target: Whom to ask, and what.
-        allowed: Hosts that the operator has named.
+        target: The Prometheus URL and the query.
+        allowed: The hosts that the operator allows.
         neighbour: Finds services of the project.
-        relays: Lead into containers.
+        relays: Opens connections into containers.
 
     Raises:
         DrayError: The container cannot be reached.
         OSError: The host cannot be reached.
         ValueError: The address is malformed.
-        h11.ProtocolError: It does not speak HTTP.
+        h11.ProtocolError: The server does not speak HTTP.
     """
     url = urlsplit(target.url)
     host, is_secure = url.hostname or "", url.scheme == "https"
@@ -64,31 +64,31 @@ async def ask_prometheus(
                 problem=f"{host!r} is not a service of the project, and the setting "
                 "prometheus_hosts does not name it"
             )
-        return await _ask_host(url, host, port, target.query)
+        return await _query_host(url, host, port, target.query)
     if task is None:
         return Answer(problem=f"no replica of {host} serves")
     if is_secure:
         return Answer(problem=f"services of the project are reached by http: write http://{host}")
-    asked = OpenRelay(connect=PortTarget(TaskTarget(task.task.task_id), port))
-    async with relays.open(task.node_id, asked) as relay:
-        return await _answered(url, target.query, relay.send, _pieces(relay.output()))
+    request = OpenRelay(connect=PortTarget(TaskTarget(task.task.task_id), port))
+    async with relays.open(task.node_id, request) as relay:
+        return await _send_query(url, target.query, relay.send, _as_bytes(relay.output()))
 
 
-async def _pieces(output: AsyncIterator[object]) -> AsyncGenerator[bytes, None]:
+async def _as_bytes(output: AsyncIterator[object]) -> AsyncGenerator[bytes, None]:
     async for piece in output:
         assert isinstance(piece, bytes), piece
         yield piece
 
 
 @cache
-def _trust() -> ssl.SSLContext:
-    """Return whom this machine trusts; reading that takes some 20 ms."""
+def _default_tls_context() -> ssl.SSLContext:
+    """Return a TLS context with the system's CAs; cached, since loading them takes about 20 ms."""
     return ssl.create_default_context()
 
 
-async def _ask_host(url: SplitResult, host: str, port: int, query: str) -> Answer:
-    trust = _trust() if url.scheme == "https" else None
-    reader, writer = await asyncio.open_connection(host, port, ssl=trust)
+async def _query_host(url: SplitResult, host: str, port: int, query: str) -> Answer:
+    tls_context = _default_tls_context() if url.scheme == "https" else None
+    reader, writer = await asyncio.open_connection(host, port, ssl=tls_context)
 
     async def send(data: bytes) -> None:
         writer.write(data)
@@ -98,12 +98,12 @@ async def _ask_host(url: SplitResult, host: str, port: int, query: str) -> Answe
             yield data
 
     try:
-        return await _answered(url, query, send, received())
+        return await _send_query(url, query, send, received())
     finally:
         writer.close()
 
 
-async def _answered(
+async def _send_query(
     url: SplitResult,
     query: str,
     send: Callable[[bytes], Awaitable[None]],
@@ -123,7 +123,7 @@ async def _answered(
                     client.receive_data(await anext(received, b""))
                 case h11.Data(data=data):
                     body += data
-                    if len(body) > _BYTES_MAX:
+                    if len(body) > _RESPONSE_BYTES_MAX:
                         return Answer(problem="the answer is too large for one number")
                 case h11.EndOfMessage() | h11.ConnectionClosed():
                     return prometheus_answer(body)

@@ -1,4 +1,4 @@
-"""Evens out the nodes while this scheduler leads: stores what `planning.rebalance` decides."""
+"""Runs the leader's rebalancing loop, which stores the moves that `planning.rebalance` chooses."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from dray.scheduler.store.mirror import Mirror
 __all__ = ["Rebalancing"]
 
 EVERY_S: Final = 1.0
-FIRST_S: Final = 5.0  # a new leader has heard from the nodes then, and begun what was decided
-SHARE: Final = 5  # in a large cluster: this many times as long as a decision takes
+FIRST_S: Final = 5.0  # by then a new leader has node reports, and has resumed stored moves
+SHARE: Final = 5  # in a large cluster, pause this many times as long as a step takes
 
 
 class Rebalancing:
-    """The moves of one term that even out the nodes."""
+    """The rebalancing loop of one leader term."""
 
     def __init__(
         self,
@@ -45,18 +45,18 @@ class Rebalancing:
         rules: PlacementRules | None = None,
         executor: Executor | None = None,
     ) -> None:
-        """Prepare it; `run` does it.
+        """Store the dependencies; `run` does the work.
 
         Args:
-            fence: Holds as long as this scheduler leads.
-            store: Takes the commits.
-            mirror: Copy of the store.
-            memory: Returns what the leader knows; None: it does not lead any more.
-            ids: Makes ids of runs.
-            clock: Its clocks.
-            log: Gets a line for each failure.
-            rules: The operator's rules for placement, or None.
-            executor: Where it is decided, beside the event loop; None: the loop's own.
+            fence: A comparison that holds while this scheduler leads.
+            store: The store.
+            mirror: The in-memory copy of the store.
+            memory: Returns the leader's in-memory state; None after the term.
+            ids: Generates ids of rebalancing runs.
+            clock: The clock.
+            log: Logs each failure.
+            rules: The operator's placement rules, or None.
+            executor: Runs the planning off the event loop; None: the loop's default executor.
         """
         self._fence = fence
         self._store = store
@@ -81,7 +81,7 @@ class Rebalancing:
             pause_s = max(EVERY_S, SHARE * (self._clock.monotonic_s() - start_s))
 
     async def _step(self) -> None:
-        """Decide and store. What is in conflict with another write is decided again."""
+        """Plan the next moves and store them. After a write conflict, the next step plans again."""
         snapshot, memory, now_unix_s = self._mirror.snapshot, self._memory(), self._clock.unix_s()
         if memory is None or memory.tasks is None:
             return  # nothing was planned yet in this term
@@ -90,12 +90,14 @@ class Rebalancing:
             return
 
         def decide() -> Advance:
-            held = tasks.copy()
-            held.update(snapshot)
-            return advanced(Situation(snapshot, observed, now_unix_s, self._ids, held), self._fleet)
+            current_tasks = tasks.copy()
+            current_tasks.update(snapshot)
+            return advanced(
+                Situation(snapshot, observed, now_unix_s, self._ids, current_tasks), self._fleet
+            )
 
         loop = asyncio.get_running_loop()
-        found = await loop.run_in_executor(self._executor, decide)
-        if found.record != snapshot.moves:
-            put = Put(MOVES, encode(found.record))
-            await store_told(self._store, snapshot, self._fence, now_unix_s, (put,), found.events)
+        result = await loop.run_in_executor(self._executor, decide)
+        if result.record != snapshot.moves:
+            put = Put(MOVES, encode(result.record))
+            await store_told(self._store, snapshot, self._fence, now_unix_s, (put,), result.events)

@@ -1,4 +1,4 @@
-"""Seals again, bit by bit, what is sealed with a replaced key of the secrets."""
+"""Re-encrypts stored secrets in small batches after the secrets key is rotated."""
 
 from __future__ import annotations
 
@@ -19,25 +19,25 @@ from dray.scheduler.store.mirror import Mirror
 
 __all__ = ["reseal"]
 
-_EVERY_S: Final = 1.0
-_AT_ONCE: Final = 50  # values of up to 500 kB
+_POLL_INTERVAL_S: Final = 1.0
+_BATCH_SIZE: Final = 50  # values of up to 500 kB
 
 
 async def reseal(
     store: Store, mirror: Mirror, sealer: Sealer, fence: Compare, clock: Clock, log: Logger
 ) -> None:
-    """Let a new key seal once all schedulers have it, and seal everything with it, until cancelled.
+    """Activate a new key once all schedulers have it, then re-encrypt with it, until cancelled.
 
     Args:
-        store: Where the values are.
-        mirror: Shows which key sealed what.
-        sealer: This scheduler's.
-        fence: Holds as long as this scheduler leads.
-        clock: Its pauses.
-        log: Gets a line for each step.
+        store: Holds the values.
+        mirror: Shows which key encrypted each value.
+        sealer: This scheduler's keys.
+        fence: A comparison that holds while this scheduler leads.
+        clock: Times the polls.
+        log: Logs each step.
     """
     while True:
-        await sleep_in_step(clock, _EVERY_S)
+        await sleep_in_step(clock, _POLL_INTERVAL_S)
         try:
             await _step(store, mirror.snapshot, sealer, fence, log)
         except DrayError as error:
@@ -47,7 +47,7 @@ async def reseal(
 async def _step(
     store: Store, snapshot: Snapshot, sealer: Sealer, fence: Compare, log: Logger
 ) -> None:
-    """Do what can be done now. What is in conflict with another write is done the next time."""
+    """Activate the new key or re-encrypt one batch; the next step retries write conflicts."""
     record = begun(snapshot)
     if record is not None:
         revision = snapshot.mod_revisions[SEALING]
@@ -57,16 +57,16 @@ async def _step(
         return
     record = snapshot.sealing or first_record(sealer)
     if record.sealing != sealer.number:
-        return  # this scheduler learns it in a moment
+        return  # this scheduler has not loaded the active key yet
     names = left(snapshot, record)
-    for name in names[:_AT_ONCE]:
-        await _reseal(store, name, sealer, fence)
+    for name in names[:_BATCH_SIZE]:
+        await _reencrypt_value(store, name, sealer, fence)
     if names:
-        log.info("secrets sealed again", count=min(len(names), _AT_ONCE), left=len(names))
+        log.info("secrets sealed again", count=min(len(names), _BATCH_SIZE), left=len(names))
 
 
-async def _reseal(store: Store, name: str, sealer: Sealer, fence: Compare) -> None:
-    """Seal one value again, unless somebody changes it meanwhile."""
+async def _reencrypt_value(store: Store, name: str, sealer: Sealer, fence: Compare) -> None:
+    """Re-encrypt one value, unless it is changed concurrently."""
     item = (await store.get(name)).item
     if item is None:
         return

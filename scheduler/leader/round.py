@@ -1,9 +1,8 @@
-"""The leader's rounds: take a snapshot, reconcile, place, commit, dispatch.
+"""Runs the leader's scheduling loop; each round reconciles, places, commits and dispatches.
 
-A round is started by a change of the store, by a report of a node, at the time that the last plan
-named, and every `FULL_EVERY_S` in any case. It plans from the whole state, so that a missed wake-up
-costs a delay and never a result. Planning runs in a worker thread, while the event loop goes on
-answering nodes.
+A round is triggered by a store change, a node report, the wake-up time of the last plan, and every
+`FULL_EVERY_S` regardless. It plans from a snapshot of the whole state, so a missed wake-up only
+causes a delay. Planning runs in a worker thread, while the event loop keeps serving nodes.
 """
 
 from __future__ import annotations
@@ -79,10 +78,10 @@ __all__ = ["DEBOUNCE_S", "FULL_EVERY_S", "Rounds"]
 
 DEBOUNCE_S: Final = 0.02  # after a round; changes within this time are planned together
 FULL_EVERY_S: Final = 60.0  # how often all projects are planned, changed or not
-FULL_SHARE: Final = 20  # in a large cluster: this many times as long as planning all of them takes
+FULL_SHARE: Final = 20  # in a large cluster, pause this many times as long as a full round takes
 CONFLICTS_MAX: Final = 5  # of one round; the next one starts from the same state
 CATCH_UP_S: Final = 2.0  # for the mirror to reach the revision of a conflict
-# After rounds that the store refused. Longer than a round takes, short beside a slot that waits.
+# After failed rounds: longer than a round takes, but a short delay for a pending slot.
 FAILED_PAUSE: Final = Backoff(first_s=0.5, max_s=2.0)
 
 
@@ -112,7 +111,7 @@ class _Outcome:
 
 
 class Rounds:
-    """The rounds of one term."""
+    """The scheduling loop of one leader term."""
 
     def __init__(
         self,
@@ -131,22 +130,22 @@ class Rounds:
         rules: PlacementRules | None = None,
         keys_max: int = KEYS_MAX,
     ) -> None:
-        """Prepare the rounds of a term; `run` makes them.
+        """Store the dependencies; `run` runs the rounds.
 
         Args:
-            term: The term.
-            store: Takes the commits.
-            mirror: Copy of the store.
-            streams: The nodes' streams: reports, and assignments.
+            term: The leader term.
+            store: The store.
+            mirror: The in-memory copy of the store.
+            streams: The node streams, which carry reports and assignments.
             executor: One thread for planning.
-            ids: Makes ids of tasks.
-            leader_name: The address of this scheduler, for people.
-            on_news: Called with the status of every round, and with None before each.
+            ids: Generates task ids.
+            leader_name: This scheduler's address, as shown in events.
+            on_news: Called with None before each round, and with its status after it.
             metrics: Counts rounds, commits and tasks.
-            clock: Its clocks.
-            log: Gets one line a round.
-            rules: The operator's rules for placement, or None.
-            keys_max: Limit of assignments and pins in one transaction.
+            clock: The clock.
+            log: Logs one line per round.
+            rules: The operator's placement rules, or None.
+            keys_max: The maximum number of assignments and pins in one transaction.
         """
         self._term = term
         self._store = store
@@ -161,7 +160,7 @@ class Rounds:
         self._keys_max = keys_max
         self._fleet = NodeColumns(rules)
         self._dirty = DirtyProjects()
-        self._aside = FailingProjects()
+        self._failing_projects = FailingProjects()
         self._troubles = TaskTroubles()
         self.replaced = ReplacedTasks()
         self._problems: tuple[str, ...] = ()
@@ -169,12 +168,12 @@ class Rounds:
         self._full_took_s = 0.0
         self._scope = Scope({}, frozenset())
         self._batches: list[Batch] = []
-        self._told_steps = 0  # steps of this round whose events are drafted
+        self._reported_steps = 0  # steps of this round whose events are drafted
         self._dispatch = Dispatch(streams, clock)
         self._seen = StoreRevision(-1)
         # A plan from before the election, or from before the last commit, would do things twice.
-        self._committed = StoreRevision(term.epoch.create_revision)
-        self._before: Snapshot | None = None
+        self._committed_revision = StoreRevision(term.epoch.create_revision)
+        self._previous_snapshot: Snapshot | None = None
         self._pending: dict[SlotKey, str] = {}
         self._notes: dict[str, str] = {}
         self._planned_from: StoreRevision | None = None
@@ -182,22 +181,22 @@ class Rounds:
         self._removed_at_s: dict[VolumeRemoval, float] = {}
         self._wake_at_unix_s: float | None = None
         epoch = term.epoch
-        shown = f"{epoch.generation}/{epoch.create_revision}"
-        self._drafts: list[EventDraft] = [leader_event(leader_name, shown)]
+        epoch_text = f"{epoch.generation}/{epoch.create_revision}"
+        self._drafts: list[EventDraft] = [leader_event(leader_name, epoch_text)]
 
     @property
     def pending(self) -> Mapping[SlotKey, str]:
-        """Why slots got no node in the last round, one sentence each. Replaced, never changed."""
+        """Why each unplaced slot got no node, in one sentence. Replaced, never mutated."""
         return self._pending
 
     @property
     def notes(self) -> Mapping[str, str]:
-        """What the last plan left alone or let wait, by subject: "shop/web". Replaced as well."""
+        """What the last plan skipped or postponed, by subject ("shop/web"). Never mutated."""
         return self._notes
 
     @property
     def problems(self) -> tuple[str, ...]:
-        """The projects and nodes that are left alone, and why: one sentence each."""
+        """The projects and nodes that are skipped, with one sentence of reason each."""
         return self._problems
 
     @property
@@ -211,28 +210,28 @@ class Rounds:
         return self._tasks
 
     async def run(self) -> None:
-        """Make rounds until cancelled."""
+        """Run rounds until cancelled."""
         reason = "elected"
         failures = 0
         while True:
-            written = self._committed
+            written = self._committed_revision
             try:
-                if await self._round(reason) is _End.DEPOSED:
+                if await self._run_round(reason) is _End.DEPOSED:
                     self._log.warning("commit was fenced off", reason="another scheduler leads")
                     await asyncio.Event().wait()  # until the election ends the term
             except DrayError as error:
                 if not (error.retryable or isinstance(error, AmbiguousWrite)):
                     self._log.error("round failed", error=str(error), error_code=error.code.name)
                 # A round that wrote something made progress: the store works, if unreliably.
-                failures = 1 if self._committed > written else failures + 1
+                failures = 1 if self._committed_revision > written else failures + 1
                 await self._clock.sleep(FAILED_PAUSE.step_s(failures))
                 reason = "last round failed"
                 continue
             failures = 0
             await self._clock.sleep(DEBOUNCE_S)
-            reason = await self._wait()
+            reason = await self._wait_for_trigger()
 
-    async def _wait(self) -> str:
+    async def _wait_for_trigger(self) -> str:
         """Wait for a reason for the next round, and return it."""
         if self._dirty.has_more:
             return "more"
@@ -244,22 +243,22 @@ class Rounds:
             self._mirror.wait_changed(self._seen),
             self._clock.sleep(pause_s),
         )
-        return "+".join(("reports", "store", "time")[at] for at in done)
+        return "+".join(("reports", "store", "time")[index] for index in done)
 
-    async def _round(self, reason: str) -> _End:
+    async def _run_round(self, reason: str) -> _End:
         """Plan and commit, again after a conflict; log one line."""
         start_s = self._clock.monotonic_s()
         conflicts = 0
         done: list[Step] = []
-        self._told_steps = 0
+        self._reported_steps = 0
         self._on_news(None)
         with canonical_line(self._log, "round", self._clock, reason=reason) as line:
             while True:
-                await self._mirror.wait_revision(self._committed)
+                await self._mirror.wait_revision(self._committed_revision)
                 snapshot = self._mirror.snapshot
                 self._seen = snapshot.revision
                 await self._dispatch.catch_up(snapshot)
-                planned = await self._planned(snapshot)
+                planned = await self._plan(snapshot)
                 revisions = ChainMap({}, cast("dict[str, StoreRevision]", snapshot.mod_revisions))
                 outcome = _Outcome(revisions, snapshot.revision, done)
                 end = await self._commit(planned, outcome)
@@ -267,8 +266,8 @@ class Rounds:
                     break
                 conflicts += 1
                 await self._catch_up(outcome.revision)
-            status = _status(planned, outcome, self._clock, start_s, conflicts, reason)
-            _describe(line, planned, status, outcome)
+            status = _round_status(planned, outcome, self._clock, start_s, conflicts, reason)
+            _add_log_fields(line, planned, status, outcome)
         if end is _End.DONE:
             self._notes = self._notes_after(planned)
             self._planned_from = planned.snapshot.revision
@@ -282,7 +281,7 @@ class Rounds:
         self._on_news(status)
         return end
 
-    async def _planned(self, snapshot: Snapshot) -> RoundPlan:
+    async def _plan(self, snapshot: Snapshot) -> RoundPlan:
         """Return the plan, made in the worker thread."""
         if self._tasks is not None:
             self._streams.observations.traffic.learn(self._tasks.task)
@@ -309,29 +308,33 @@ class Rounds:
 
         def plan() -> tuple[Scope, Scope, list[str], RoundPlan, list[Batch]]:
             due = self._dirty.scope(snapshot, observed, is_full=is_full, is_time=is_time)
-            looked = self._aside.without(due, snapshot, start_s)
-            suspects = self._aside.suspects
-            parts = planned_in_parts(plan_part, snapshot, looked, suspects)
-            return (due, looked, list(self._node_problems(snapshot, observed)), *parts)
+            included = self._failing_projects.without(due, snapshot, start_s)
+            suspects = self._failing_projects.suspects
+            parts = planned_in_parts(plan_part, snapshot, included, suspects)
+            return (due, included, list(self._node_problems(snapshot, observed)), *parts)
 
         loop = asyncio.get_running_loop()
-        answer = await loop.run_in_executor(self._executor, plan)
-        self._scope, looked, nodes, planned, self._batches = answer
-        for failure in self._aside.note(looked, planned.plan.failures, snapshot, start_s):
+        result = await loop.run_in_executor(self._executor, plan)
+        self._scope, included, nodes, planned, self._batches = result
+        for failure in self._failing_projects.note(
+            included, planned.plan.failures, snapshot, start_s
+        ):
             self._log.error(
                 "project cannot be planned", project=failure.project, exc_info=failure.error
             )
             self._drafts.append(failure_event(failure))
-        self._problems = (*self._aside.problems, *nodes)
-        named = [planned.plan.wake_at_unix_s, None if is_time else wake_at_unix_s]
-        self._wake_at_unix_s = min((each for each in named if each is not None), default=None)
+        self._problems = (*self._failing_projects.problems, *nodes)
+        wake_times = [planned.plan.wake_at_unix_s, None if is_time else wake_at_unix_s]
+        self._wake_at_unix_s = min(
+            (wake_time for wake_time in wake_times if wake_time is not None), default=None
+        )
         if is_full:
             self._full_at_s, self._full_took_s = math.inf, 0.0
         self._full_took_s += self._clock.monotonic_s() - start_s
         return planned
 
     def _node_problems(self, snapshot: Snapshot, observed: Observed) -> Iterator[str]:
-        """Yield the nodes that get no new tasks because their reports or entries make no sense."""
+        """Yield a message per node that gets no new tasks because of a bad report or record."""
         for node_id, record in snapshot.nodes.items():
             node, error = observed.nodes.get(node_id), self._fleet.problems.get(node_id)
             if node is not None and node.unread:
@@ -353,7 +356,7 @@ class Rounds:
                 return end
         if (end := await self._remove_volumes(planned)) is not _End.DONE:
             return end
-        return await self._tell(planned, outcome)
+        return await self._store_events(planned, outcome)
 
     async def _remove_volumes(self, planned: RoundPlan) -> _End:
         """Tell nodes to remove the volumes of removed projects, if this is still the leader.
@@ -361,39 +364,41 @@ class Rounds:
         Deleted data does not come back, so the fence is checked although nothing is written.
         """
         now_s = self._clock.monotonic_s()
-        asked = planned.plan.removals
+        removals = planned.plan.removals
         known = self._removed_at_s
-        due = [each for each in asked if now_s - known.get(each, -math.inf) >= AGAIN_S]
+        due = [removal for removal in removals if now_s - known.get(removal, -math.inf) >= AGAIN_S]
         if due:
-            answer = await self._commit_txn(Txn(fences_of(planned.snapshot, self._term.fence), ()))
-            if isinstance(answer, Conflict):
-                return self._why(answer)
-        for each in due:
-            self._streams.remove_volumes(each.node_id, each.project, each.names)
-        self._removed_at_s = {each: known.get(each, now_s) for each in asked}
+            response = await self._commit_txn(
+                Txn(fences_of(planned.snapshot, self._term.fence), ())
+            )
+            if isinstance(response, Conflict):
+                return self._why(response)
+        for removal in due:
+            self._streams.remove_volumes(removal.node_id, removal.project, removal.names)
+        self._removed_at_s = {removal: known.get(removal, now_s) for removal in removals}
         self._removed_at_s |= dict.fromkeys(due, now_s)
         return _End.DONE
 
     async def _write(self, planned: RoundPlan, batch: Batch, outcome: _Outcome) -> _End:
         """Commit one batch, note its result, and send its assignments."""
         fences = fences_of(planned.snapshot, self._term.fence)
-        values = {each.key: each.value for each in batch.operations if isinstance(each, Put)}
+        values = {put.key: put.value for put in batch.operations if isinstance(put, Put)}
         for assignment in batch.assignments:
             key = assignment_key(assignment.node_id)
             self._mirror.expect(key, values[key], assignment)
-        answer = await self._commit_txn(batch.txn(fences, outcome.revisions))
-        outcome.revision = answer.revision
-        if isinstance(answer, Conflict):
-            return self._why(answer)
+        response = await self._commit_txn(batch.txn(fences, outcome.revisions))
+        outcome.revision = response.revision
+        if isinstance(response, Conflict):
+            return self._why(response)
         for operation in batch.operations:
             outcome.revisions[operation.key] = StoreRevision(0)  # gone, unless it was put
-        outcome.revisions.update(dict.fromkeys(batch.keys, answer.revision))
+        outcome.revisions.update(dict.fromkeys(batch.keys, response.revision))
         outcome.steps += batch.steps
-        self._metrics.observe_tasks(**_counts(batch.steps))
+        self._metrics.observe_tasks(**_action_counts(batch.steps))
         self.replaced.note(planned.snapshot, planned.observed, batch.steps, self._clock.unix_s())
         for step in batch.steps:
             outcome.pins.update({VolumeKey(p.project, p.volume): p for _, p in step.pins})
-        written = [replace(each, mod_revision=answer.revision) for each in batch.assignments]
+        written = [replace(stored, mod_revision=response.revision) for stored in batch.assignments]
         await self._push(planned, written, outcome)
         return _End.DONE
 
@@ -408,20 +413,21 @@ class Rounds:
             await self._dispatch.committed(snapshot, written, outcome.pins, rollouts)
 
     async def _commit_txn(self, txn: Txn) -> Committed | Conflict:
-        """Commit; when the answer is lost, wait until the mirror shows the result, then raise."""
+        """Commit; if the response is lost, wait until the mirror shows the result, then raise."""
         start_s, before = self._clock.monotonic_s(), self._mirror.revision
         try:
-            answer = await self._store.commit(txn)
+            response = await self._store.commit(txn)
         except AmbiguousWrite:
             reading = await self._store.get(LEADER)
             await self._catch_up(reading.revision)
             raise
         self._metrics.observe_commit(self._clock.monotonic_s() - start_s)
-        if isinstance(answer, Committed) and txn.operations:
-            # Without operations it is the store's newest, perhaps of a key that no mirror has.
-            self._committed = answer.revision
-        self._mirror.saw_revision(answer.revision, before)
-        return answer
+        if isinstance(response, Committed) and txn.operations:
+            # An empty transaction returns the store's newest revision, which no mirror may ever
+            # see.
+            self._committed_revision = response.revision
+        self._mirror.saw_revision(response.revision, before)
+        return response
 
     def _why(self, conflict: Conflict) -> _End:
         """Return whether a conflict means that this scheduler no longer leads."""
@@ -439,25 +445,25 @@ class Rounds:
         except TimeoutError:
             self._log.warning("mirror is behind", revision=revision)
 
-    async def _tell(self, planned: RoundPlan, outcome: _Outcome) -> _End:
+    async def _store_events(self, planned: RoundPlan, outcome: _Outcome) -> _End:
         """Store the events of what was requested, reported and done since the last round."""
         snapshot = planned.snapshot
         drafts = [*self._drafts]
-        if self._before is not None:
-            drafts += desired_events(self._before, snapshot)
-            drafts += verdict_events(self._before, snapshot)
-            drafts += run_events(self._before, snapshot)
+        if self._previous_snapshot is not None:
+            drafts += desired_events(self._previous_snapshot, snapshot)
+            drafts += verdict_events(self._previous_snapshot, snapshot)
+            drafts += run_events(self._previous_snapshot, snapshot)
         drafts += condition_events(snapshot, self._streams.take_changes())
         now_s, attempts = self._clock.monotonic_s(), planned.observed.attempts
         drafts += self._troubles.events(attempts, self._dirty.slot_of, now_s)
-        fresh_steps = outcome.steps[self._told_steps :]
-        self._told_steps = len(outcome.steps)
+        fresh_steps = outcome.steps[self._reported_steps :]
+        self._reported_steps = len(outcome.steps)
         drafts += round_events(planned, fresh_steps[:EVENT_DRAFTS_MAX])
         pending, fresh = pending_of(planned, self._pending)
-        if _all_known(planned):
+        if _have_all_nodes_connected(planned):
             drafts += fresh
             self._pending = {**self._still_pending(snapshot), **pending}
-        self._before = snapshot
+        self._previous_snapshot = snapshot
         self._drafts = drafts[-EVENT_DRAFTS_MAX:]
         puts = appended(
             snapshot.events,
@@ -473,34 +479,34 @@ class Rounds:
 
     def _still_pending(self, snapshot: Snapshot) -> dict[SlotKey, str]:
         """Return the pending slots that this round did not plan, of services that still exist."""
-        looked = self._scope.services
-        assert looked is not None, "a round has a scope"
+        planned_services = self._scope.services
+        assert planned_services is not None, "a round has a scope"
         return {
             slot: why
             for slot, why in self._pending.items()
-            if slot.service_key not in looked and slot.service_key in snapshot.services
+            if slot.service_key not in planned_services and slot.service_key in snapshot.services
         }
 
     def _notes_after(self, planned: RoundPlan) -> dict[str, str]:
         """Return the notes of this plan, and those of services that it did not cover."""
-        looked = self._scope.services
-        assert looked is not None, "a round has a scope"
-        others = planned.snapshot.services.keys() - looked
+        planned_services = self._scope.services
+        assert planned_services is not None, "a round has a scope"
+        others = planned.snapshot.services.keys() - planned_services
         kept = {subject_of(key) for key in others} & self._notes.keys()
-        found = {subject: self._notes[subject] for subject in kept}
+        notes = {subject: self._notes[subject] for subject in kept}
         for note in planned.plan.notes:
-            before = found.get(note.subject)
-            found[note.subject] = f"{before}; {note.message}" if before else note.message
-        return found | self._aside.notes()
+            before = notes.get(note.subject)
+            notes[note.subject] = f"{before}; {note.message}" if before else note.message
+        return notes | self._failing_projects.notes()
 
 
-def _all_known(planned: RoundPlan) -> bool:
-    """Return whether every node has connected: before that, a lack of room is not reported."""
+def _have_all_nodes_connected(planned: RoundPlan) -> bool:
+    """Return whether every node has connected; until then, lack of capacity is not reported."""
     nodes = planned.observed.nodes
     return all(node_id in nodes and nodes[node_id].info for node_id in planned.snapshot.nodes)
 
 
-def _status(
+def _round_status(
     planned: RoundPlan,
     outcome: _Outcome,
     clock: Clock,
@@ -511,20 +517,20 @@ def _status(
     return RoundStatus(
         clock.unix_s(),
         clock.monotonic_s() - start_s,
-        **_counts(outcome.steps),
+        **_action_counts(outcome.steps),
         unplaced=planned.unplaced,
         conflicts=conflicts,
         reason=reason,
     )
 
 
-def _counts(steps: Sequence[Step]) -> dict[str, int]:
+def _action_counts(steps: Sequence[Step]) -> dict[str, int]:
     """Return the numbers of tasks created, stopped and moved."""
     done = Counter(type(step.action) for step in steps)
     return {"created": done[CreateTask], "stopped": done[StopTask], "moved": done[MoveTask]}
 
 
-def _describe(
+def _add_log_fields(
     line: CanonicalLine, planned: RoundPlan, status: RoundStatus, outcome: _Outcome
 ) -> None:
     """Add what was committed, and the size of the plan, to the log line."""

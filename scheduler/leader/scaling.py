@@ -1,8 +1,8 @@
-"""The leader's loop that scales services: look at their load, decide, store what has changed.
+"""Runs the leader's service autoscaling loop: measures load, decides replica counts, stores them.
 
-A decision is a `ScalingVerdict`, so that the next leader goes on with it. The copy of the store
-shows a service with the replicas that were decided on, so rounds, replies and other schedulers need
-to know nothing else of it.
+A decision is stored as a `ScalingVerdict`, so that it survives a failover. The mirror shows each
+service with its decided replica count, so rounds, API responses and other schedulers need not know
+about autoscaling.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ from dray.views import ScalingWish, ServiceScaling
 
 __all__ = ["EVERY_S", "ScalingLoop"]
 
-EVERY_S: Final = 5.0  # as often as nodes report what tasks use
-_AT_ONCE: Final = 50  # services between two turns of the event loop
+EVERY_S: Final = 5.0  # the interval at which nodes report task usage
+_SERVICES_PER_YIELD: Final = 50  # services between yields to the event loop
 
 
 class ScalingLoop:
@@ -53,18 +53,18 @@ class ScalingLoop:
         clock: Clock,
         log: Logger,
     ) -> None:
-        """Prepare the loop of a term.
+        """Store the dependencies; `run` does the work.
 
         Args:
-            term: The term.
-            store: Takes the decisions.
-            mirror: Copy of the store.
-            memory: Returns what the leader knows; None: it does not lead any more.
-            relays: Lead into containers, which are asked for the length of a queue and the like.
-            prometheus_hosts: What else may be asked.
-            on_news: Called after each look with how each service is scaled.
-            clock: Its clocks.
-            log: Gets the decisions.
+            term: The leader term.
+            store: Stores the decisions.
+            mirror: The in-memory copy of the store.
+            memory: Returns the leader's in-memory state; None after the term.
+            relays: Reaches into containers, to measure queue lengths and query Prometheus.
+            prometheus_hosts: Other hosts that may be queried.
+            on_news: Called after each poll with the autoscaling state of each service.
+            clock: The clock.
+            log: Logs the decisions.
         """
         self._term = term
         self._store = store
@@ -73,64 +73,76 @@ class ScalingLoop:
         self._on_news = on_news
         self._clock = clock
         self._log = log
-        self._questions = Questions(relays, clock, prometheus_hosts)
-        self._courses: dict[ServiceKey, Course] = {}
+        self._external_metrics = Questions(relays, clock, prometheus_hosts)
+        self._scaling_states: dict[ServiceKey, Course] = {}
         self._written = StoreRevision(0)
 
     async def run(self) -> None:
-        """Look at all services every `EVERY_S` until cancelled."""
+        """Evaluate all autoscaled services every `EVERY_S` until cancelled."""
         async with asyncio.TaskGroup() as group:
             while True:
                 await self._clock.sleep(EVERY_S)
                 try:
-                    await self._look(group)
+                    await self._scale_services(group)
                 except DrayError as error:
                     self._log.warning("services not scaled", error=str(error))
 
-    async def _look(self, group: asyncio.TaskGroup) -> None:
+    async def _scale_services(self, group: asyncio.TaskGroup) -> None:
         await self._mirror.wait_revision(self._written)
         snapshot, memory = self._mirror.snapshot, self._memory()
         if memory is None or memory.tasks is None:
             return  # nothing was planned yet in this term
         courses: dict[ServiceKey, Course] = {}
-        told: dict[ServiceKey, ServiceScaling] = {}
-        operations: dict[str, Operation] = {each.key: each for each in _outdated(snapshot)}
-        for number, (key, record) in enumerate(_scaled(snapshot)):
-            if number % _AT_ONCE == _AT_ONCE - 1:
+        statuses: dict[ServiceKey, ServiceScaling] = {}
+        operations: dict[str, Operation] = {
+            delete.key: delete for delete in _stale_decisions(snapshot)
+        }
+        for number, (key, record) in enumerate(_autoscaled_services(snapshot)):
+            if number % _SERVICES_PER_YIELD == _SERVICES_PER_YIELD - 1:
                 await asyncio.sleep(0)
-            bounds, now = record.spec.dray.autoscale, record.spec.mode.replicas
+            bounds, replicas = record.spec.dray.autoscale, record.spec.mode.replicas
             assert bounds is not None, key
-            held, observed = memory.tasks.get(key, {}), memory.observed
-            serving = serving_task(held, observed)
-            neighbour = partial(_neighbour, snapshot, memory, key.project)
-            answers = self._questions.answers(key, bounds, serving, neighbour, group)
+            tasks, observed = memory.tasks.get(key, {}), memory.observed
+            serving = serving_task(tasks, observed)
+            neighbour = partial(_serving_task_of, snapshot, memory, key.project)
+            answers = self._external_metrics.answers(key, bounds, serving, neighbour, group)
             traffic = memory.traffic
             per_s = traffic.of_service(key) if traffic.passed_s and bounds.requests_target else None
-            wishes = wishes_of(
-                record, held, observed, memory.usage, answers, per_s, self._clock.unix_s()
+            recommendations = wishes_of(
+                record, tasks, observed, memory.usage, answers, per_s, self._clock.unix_s()
             )
-            course = decide(bounds, now, wishes, self._courses.get(key), self._clock.monotonic_s())
+            course = decide(
+                bounds,
+                replicas,
+                recommendations,
+                self._scaling_states.get(key),
+                self._clock.monotonic_s(),
+            )
             courses[key] = course
-            told[key] = ServiceScaling(
-                bounds.replicas_min, bounds.replicas_max, course.replicas, course.held, wishes
+            statuses[key] = ServiceScaling(
+                bounds.replicas_min,
+                bounds.replicas_max,
+                course.replicas,
+                course.held,
+                recommendations,
             )
-            if course.replicas != now:
-                decision = self._decision(key, record, course.replicas, wishes)
+            if course.replicas != replicas:
+                decision = self._decision_put(key, record, course.replicas, recommendations)
                 operations[decision.key] = decision
         await self._write(snapshot, operations.values())
-        self._courses = courses
-        self._questions.forget()
-        self._on_news(told)
+        self._scaling_states = courses
+        self._external_metrics.forget()
+        self._on_news(statuses)
 
-    def _decision(
+    def _decision_put(
         self,
         key: ServiceKey,
         record: ServiceRecord,
         replicas: int,
-        wishes: tuple[ScalingWish, ...],
+        recommendations: tuple[ScalingWish, ...],
     ) -> Put:
-        """Return the write of a decision."""
-        reason = "; ".join(map(described, wishes))
+        """Log a scaling decision, and return the write that stores it."""
+        reason = "; ".join(map(described, recommendations))
         self._log.info(
             "service scaled",
             project=key.project,
@@ -143,18 +155,18 @@ class ScalingLoop:
         return Put(scaling_key(key), encode(verdict))
 
     async def _write(self, snapshot: Snapshot, operations: Iterable[Operation]) -> None:
-        """Store decisions; those that conflict are made again at the next look."""
+        """Store decisions; the next poll repeats those that conflict."""
         fences = fences_of(snapshot, self._term.fence)
         for batch in operation_batches(operations):
-            answer = await self._store.commit(batch.txn(fences, snapshot.mod_revisions))
-            if isinstance(answer, Committed):
-                self._written = answer.revision
+            response = await self._store.commit(batch.txn(fences, snapshot.mod_revisions))
+            if isinstance(response, Committed):
+                self._written = response.revision
 
 
-def _neighbour(
+def _serving_task_of(
     snapshot: Snapshot, memory: LeaderMemory, project: str, name: str
 ) -> AssignedTask | None:
-    """Return a task that serves of a service; None: none does.
+    """Return a serving task of a service; None if it has none.
 
     Raises:
         KeyError: The project has no such service.
@@ -162,26 +174,26 @@ def _neighbour(
     key = ServiceKey(project, name)
     if key not in snapshot.services:
         raise KeyError(key)
-    held = {} if memory.tasks is None else memory.tasks.get(key, {})
-    return serving_task(held, memory.observed)
+    tasks = {} if memory.tasks is None else memory.tasks.get(key, {})
+    return serving_task(tasks, memory.observed)
 
 
-def _scaled(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, ServiceRecord]]:
-    """Yield the services that are scaled automatically; one that is off is not."""
-    unread = damage_of(snapshot).projects
+def _autoscaled_services(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, ServiceRecord]]:
+    """Yield the autoscaled services, except those that are switched off or unreadable."""
+    unreadable = damage_of(snapshot).projects
     for key, record in snapshot.services.items():
         mode = record.spec.mode
         if record.spec.dray.autoscale is None or mode.kind is not ServiceModeKind.REPLICATED:
             continue
-        if not mode.is_off and key.project not in unread:
+        if not mode.is_off and key.project not in unreadable:
             yield key, record
 
 
-def _outdated(snapshot: Snapshot) -> Iterator[Delete]:
+def _stale_decisions(snapshot: Snapshot) -> Iterator[Delete]:
     """Yield the deletion of decisions on services that are gone, or have a newer revision."""
-    unread = damage_of(snapshot).projects
+    unreadable = damage_of(snapshot).projects
     for key, verdict in snapshot.scalings.items():
-        if key.project in unread:
+        if key.project in unreadable:
             continue
         record = snapshot.services.get(key)
         if record is None or record.revision != verdict.service_revision:

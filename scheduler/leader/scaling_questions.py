@@ -1,7 +1,7 @@
-"""Asks for measures that the leader does not have: a Prometheus, and commands in containers.
+"""Collects external autoscaling metrics, from Prometheus queries and commands run in containers.
 
-Each question is asked beside the loop that scales, and its answer counts from the next look on.
-Whatever goes wrong is an answer without a number, which never shrinks a service.
+Each measurement runs in the background, and its result is used from the autoscaler's next poll on.
+A failure gives a result without a value, which never scales a service down.
 """
 
 from __future__ import annotations
@@ -28,47 +28,47 @@ __all__ = ["AGAIN_S", "Questions"]
 
 AGAIN_S: Final = 15.0
 WITHIN_S: Final = 5.0
-_BYTES_MAX: Final = 65_536  # that a command prints; a number has 100
-_AT_ONCE: Final = 32
-_IN_TIME: Final = (  # a command that hangs would go on, and there would be more and more of them
+_OUTPUT_BYTES_MAX: Final = 65_536  # far more than one number needs
+_CONCURRENCY_MAX: Final = 32
+_TIMEOUT_WRAPPER: Final = (  # otherwise hung commands would pile up in the container
     f'timeout {WITHIN_S:g} true 2>/dev/null && exec timeout {WITHIN_S:g} /bin/sh -c "$0"; '
     'exec /bin/sh -c "$0"'
 )
-_Asking: TypeAlias = Callable[[], Awaitable[Answer]]
+_Measure: TypeAlias = Callable[[], Awaitable[Answer]]
 
 
 @dataclass(slots=True)
-class _Question:
-    """A question to be asked again `AGAIN_S` after `at_s` (monotonic), and its last answer."""
+class _Measurement:
+    """A measurement's last result; it is repeated `AGAIN_S` after `at_s` (monotonic)."""
 
     at_s: float
     answer: Answer
-    is_open: bool = True  # it was not answered yet
+    is_open: bool = True  # still in progress
 
 
 class Questions:
-    """The questions of one term."""
+    """The external metrics of one leader term."""
 
     def __init__(self, relays: RelayBroker, clock: Clock, hosts: Sequence[str] = ()) -> None:
-        """Ask nothing yet.
+        """Start with no measurements.
 
         Args:
-            relays: Lead into containers.
-            clock: Its clocks.
-            hosts: Those of a Prometheus that services may name, beside services of their project.
+            relays: Reaches into containers.
+            clock: The clock.
+            hosts: Prometheus hosts that a service may name, besides the services of its project.
         """
         self._relays = relays
         self._hosts = hosts
         self._clock = clock
-        self._asked: dict[tuple[ServiceKey, object], _Question] = {}
-        self._free = asyncio.Semaphore(_AT_ONCE)
+        self._measurements: dict[tuple[ServiceKey, object], _Measurement] = {}
+        self._semaphore = asyncio.Semaphore(_CONCURRENCY_MAX)
 
     def forget(self) -> None:
-        """Forget the questions that nobody has asked again: their service is gone, or changed."""
+        """Drop measurements that are no longer requested, because their service left or changed."""
         due_at_s = self._clock.monotonic_s() - 2 * AGAIN_S
-        for asked, last in tuple(self._asked.items()):
+        for key, last in tuple(self._measurements.items()):
             if last.at_s < due_at_s and not last.is_open:
-                del self._asked[asked]
+                del self._measurements[key]
 
     def answers(
         self,
@@ -78,71 +78,72 @@ class Questions:
         neighbour: Neighbour,
         group: asyncio.TaskGroup,
     ) -> dict[str, Answer]:
-        """Return the last answers by target, and ask again what is due.
+        """Return the latest results by target, and start the measurements that are due.
 
         Args:
             key: The service.
-            bounds: Its targets.
-            serving: One of its tasks that serve; None: none does.
+            bounds: Its autoscaling settings.
+            serving: One of its serving tasks, or None.
             neighbour: Finds services of its project.
-            group: Runs the questions.
+            group: Runs the measurements.
         """
-        found = {}
+        results = {}
         if bounds.prometheus is not None:
-            asking = partial(
+            measure = partial(
                 ask_prometheus, bounds.prometheus, self._hosts, neighbour, self._relays
             )
-            found["prometheus"] = self._last(key, bounds.prometheus, asking, group)
+            results["prometheus"] = self._latest_result(key, bounds.prometheus, measure, group)
         if bounds.queue is not None:
-            asking = partial(self._ask_queue, bounds.queue, serving)
-            found["queue"] = self._last(key, bounds.queue, asking, group)
-        return found
+            measure = partial(self._measure_queue, bounds.queue, serving)
+            results["queue"] = self._latest_result(key, bounds.queue, measure, group)
+        return results
 
-    def _last(
+    def _latest_result(
         self,
         key: ServiceKey,
         target: object,
-        asking: _Asking,
+        measure: _Measure,
         group: asyncio.TaskGroup,
     ) -> Answer:
-        question, now_s = self._asked.get((key, target)), self._clock.monotonic_s()
-        if question is None or (not question.is_open and now_s >= question.at_s + AGAIN_S):
+        measurement, now_s = self._measurements.get((key, target)), self._clock.monotonic_s()
+        if measurement is None or (not measurement.is_open and now_s >= measurement.at_s + AGAIN_S):
             last = (
                 Answer(problem="it has not been measured yet")
-                if question is None
-                else question.answer
+                if measurement is None
+                else measurement.answer
             )
-            question = self._asked[key, target] = _Question(now_s, last)
-            group.create_task(self._ask(question, asking), name=f"measure of {key.service}")
-        return question.answer
+            measurement = self._measurements[key, target] = _Measurement(now_s, last)
+            group.create_task(self._ask(measurement, measure), name=f"measure of {key.service}")
+        return measurement.answer
 
-    async def _ask(self, question: _Question, asking: _Asking) -> None:
-        async with self._free:
+    async def _ask(self, measurement: _Measurement, measure: _Measure) -> None:
+        async with self._semaphore:
             try:
                 async with asyncio.timeout(WITHIN_S):
-                    question.answer = await asking()
+                    measurement.answer = await measure()
             except TimeoutError:
-                question.answer = Answer(problem=f"there was no answer within {WITHIN_S:g} s")
+                measurement.answer = Answer(problem=f"there was no answer within {WITHIN_S:g} s")
             except DrayError as error:
-                question.answer = Answer(problem=str(error))
+                measurement.answer = Answer(problem=str(error))
             except (OSError, ValueError, h11.ProtocolError) as error:
-                question.answer = Answer(problem=f"it cannot be measured: {error}")
+                measurement.answer = Answer(problem=f"it cannot be measured: {error}")
             finally:
-                question.is_open = False
+                measurement.is_open = False
 
-    async def _ask_queue(self, target: QueueTarget, serving: AssignedTask | None) -> Answer:
+    async def _measure_queue(self, target: QueueTarget, serving: AssignedTask | None) -> Answer:
         """Run a command in a container, and read the number that it prints."""
         if serving is None:
             return Answer(problem="no replica is ready")
         start = ExecStart(
-            TaskTarget(serving.task.task_id), command=("/bin/sh", "-c", _IN_TIME, target.command)
+            TaskTarget(serving.task.task_id),
+            command=("/bin/sh", "-c", _TIMEOUT_WRAPPER, target.command),
         )
         output, exit_code = b"", None
         async with self._relays.open(serving.node_id, OpenRelay(exec=start)) as relay:
-            async for each in relay.output():
-                assert isinstance(each, ExecOutput), each
-                output += each.stdout or b""
-                exit_code = each.exit_code if each.exit_code is not None else exit_code
-                if len(output) > _BYTES_MAX:
+            async for chunk in relay.output():
+                assert isinstance(chunk, ExecOutput), chunk
+                output += chunk.stdout or b""
+                exit_code = chunk.exit_code if chunk.exit_code is not None else exit_code
+                if len(output) > _OUTPUT_BYTES_MAX:
                     return Answer(problem="the command printed more than a number")
         return queue_answer(output, exit_code)

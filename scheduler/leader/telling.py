@@ -1,4 +1,4 @@
-"""Stores what the leader's smaller loops decide, with the events that tell of it."""
+"""Commits the writes of the leader's auxiliary loops together with their cluster events."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ async def store_told(
     operations: Sequence[Operation],
     drafts: Sequence[EventDraft],
 ) -> None:
-    """Store writes and events. What is in conflict with another write is left out.
+    """Commit writes and events in batches; a batch that conflicts is dropped.
 
     Args:
-        store: Takes them.
-        snapshot: What they were made from.
-        fence: Holds as long as this scheduler leads.
+        store: The store.
+        snapshot: The state that they were derived from.
+        fence: A comparison that holds while this scheduler leads.
         now_unix_s: Time of the events.
         operations: The writes.
         drafts: The events.

@@ -1,1 +1,1 @@
-"""The leader's side of the nodes: their streams, what they report, and their conditions."""
+"""The leader's side of the node protocol: gRPC streams, node reports and failure detection."""

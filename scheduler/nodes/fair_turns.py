@@ -1,8 +1,8 @@
-"""Limits the work in one pass of the event loop, so that the lease is renewed in time.
+"""Limits the work per event loop iteration, so that the leader's lease is renewed in time.
 
-A pass of the event loop runs everything that is ready. When 6,100 nodes connect to a new leader and
-report what they run, one pass would be half a minute of work, and the lease would expire in the
-middle of it. Costly work is done within a turn, and only so many turns fit into a pass.
+One iteration runs everything that is ready. When 6,100 nodes connect to a new leader and report
+their tasks, that would take half a minute, and the lease would expire meanwhile. So expensive work
+takes a *turn*, and each iteration has a limited number of turns.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final
 
 __all__ = ["AT_ONCE", "Turns"]
 
-AT_ONCE: Final = 8  # pieces of work in one pass: a node's report of 328 tasks takes about 4 ms
+AT_ONCE: Final = 8  # a node's report of 328 tasks takes about 4 ms
 
 
 class Turns:
@@ -24,11 +24,11 @@ class Turns:
 
     def __init__(self, at_once: int = AT_ONCE) -> None:
         """Start with all turns free."""
-        self._free = asyncio.Semaphore(at_once)
+        self._semaphore = asyncio.Semaphore(at_once)
 
     async def __aenter__(self) -> None:
         """Wait for a turn."""
-        await self._free.acquire()
+        await self._semaphore.acquire()
 
     async def __aexit__(
         self,
@@ -40,4 +40,4 @@ class Turns:
         try:
             await asyncio.sleep(0)  # `Clock.sleep` would set a timer
         finally:
-            self._free.release()
+            self._semaphore.release()

@@ -1,8 +1,8 @@
-"""Answers nodes that ask for the right to run singletons.
+"""Serves nodes' requests for singleton leases, after confirming leadership with etcd.
 
-A leader may have been deposed without knowing it yet. So it looks into the store after a request
-has come, and answers only if its leader key is still there: then no other leader existed when the
-node sent the request, from when the node counts.
+A leader may have been deposed without knowing it yet. So it checks the store after a request
+arrives, and responds only if its leader key is still there. Then no other leader existed when the
+node sent the request, which is when the node starts counting the lease.
 """
 
 from __future__ import annotations
@@ -23,25 +23,25 @@ if TYPE_CHECKING:
 
 __all__ = ["Granting"]
 
-LOOK_WITHIN_S: Final = 2.0  # a slow store ends no singleton; then the nodes have asked again
-GATHER_S: Final = 0.05  # requests within this time share a look into the store
+LOOK_WITHIN_S: Final = 2.0  # a slow store stops no singleton; nodes retry by then
+GATHER_S: Final = 0.05  # requests in this window share one leadership check
 
 
 class Granting:
-    """The grants of one term, and the requests that are not answered yet."""
+    """The singleton leases of one leader term, and the pending requests for them."""
 
     def __init__(self, observations: Observations, started_s: float, clock: Clock) -> None:
         """Begin a term."""
         self._observations = observations
-        self._book = GrantBook(started_s)
+        self._leases = GrantBook(started_s)
         self._clock = clock
-        self._asked: dict[NodeId, tuple[Link, GrantRequest, float]] = {}
-        self._news = asyncio.Event()
+        self._requests: dict[NodeId, tuple[Link, GrantRequest, float]] = {}
+        self._has_requests = asyncio.Event()
 
     def ask(self, node_id: NodeId, link: Link, request: GrantRequest) -> None:
-        """Take a node's request; it replaces an unanswered one."""
-        self._asked[node_id] = (link, request, self._clock.monotonic_s())
-        self._news.set()
+        """Queue a node's request, replacing a pending one."""
+        self._requests[node_id] = (link, request, self._clock.monotonic_s())
+        self._has_requests.set()
 
     async def run(self, store: Store, fence: Compare) -> None:
         """Answer requests until cancelled.
@@ -51,22 +51,22 @@ class Granting:
             fence: Holds while this scheduler leads.
         """
         while True:
-            await self._news.wait()
-            self._news.clear()
-            asked, self._asked = self._asked, {}
-            if await self._leads(store, fence):
-                for node_id, (link, request, at_s) in asked.items():
-                    reply = self._book.answer(node_id, request, at_s)
+            await self._has_requests.wait()
+            self._has_requests.clear()
+            requests, self._requests = self._requests, {}
+            if await self._confirm_leadership(store, fence):
+                for node_id, (link, request, at_s) in requests.items():
+                    reply = self._leases.answer(node_id, request, at_s)
                     if any(not grant.wait_s for grant in reply.grants):
                         self._observations.granted(node_id, at_s)
                     link.put(reply)
             await self._clock.sleep(GATHER_S)
 
-    async def _leads(self, store: Store, fence: Compare) -> bool:
+    async def _confirm_leadership(self, store: Store, fence: Compare) -> bool:
         """Return whether this scheduler certainly led when this was called."""
         try:
             async with asyncio.timeout(LOOK_WITHIN_S):
-                answer = await store.commit(Txn((fence,), (), applies_once=True))
+                response = await store.commit(Txn((fence,), (), applies_once=True))
         except (DrayError, TimeoutError):
             return False
-        return isinstance(answer, Committed)
+        return isinstance(response, Committed)

@@ -1,4 +1,4 @@
-"""Carries an image from a node that has it to a node whose registry does not give it."""
+"""Relays an image from a node that has it to a node that cannot pull it from the registry."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ __all__ = ["ImageCopies"]
 COPIES_MAX: Final = 4  # at a time: every byte passes through the leader
 SILENCE_TIMEOUT_S: Final = 300.0  # an engine packs a whole image before it sends the first byte
 
-_LACKS_IT: Final = (ErrorCode.NOT_FOUND, ErrorCode.UNIMPLEMENTED)
+_IMAGE_MISSING_CODES: Final = (ErrorCode.NOT_FOUND, ErrorCode.UNIMPLEMENTED)
 
 
 class ImageCopies:
@@ -49,7 +49,7 @@ class ImageCopies:
             except DrayError as error:
                 if has_begun:
                     raise Unavailable(f"the copy broke off: {error.message}") from error
-                failure = failure if error.code in _LACKS_IT else error.message
+                failure = failure if error.code in _IMAGE_MISSING_CODES else error.message
             if has_begun:
                 return
         raise Unavailable(failure) if failure else NotFound("no other node has the image")

@@ -1,4 +1,4 @@
-"""Tells the nodes where their cluster goes when it gets certificates (`dray secure`)."""
+"""Sends nodes the new scheduler address and a join token during migration (`dray secure`)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from dray.scheduler.store.interface import Compare, CompareField, Delete, Store,
 
 __all__ = ["tell_move"]
 
-_LOOK_S: Final = 0.5
+_POLL_INTERVAL_S: Final = 0.5
 
 
 async def tell_move(
@@ -30,37 +30,45 @@ async def tell_move(
     clock: Clock,
     log: Logger,
 ) -> None:
-    """Tell all nodes with a stream, then delete the record: whoever wrote it waits for that."""
-    has: dict[NodeId, str] = {}  # the token that each was told: every message starts a `dray join`
+    """Notify all connected nodes, then delete the migration record, which its writer waits for."""
+    sent_tokens: dict[NodeId, str] = {}  # notify once, since each message starts a `dray join`
     while True:
-        await sleep_in_step(clock, _LOOK_S)
+        await sleep_in_step(clock, _POLL_INTERVAL_S)
         try:
             snapshot = snapshot_now()
             if (move := snapshot.moving) is None:
                 continue
-            waiting = [each for each in streams.connected() if has.get(each) != move.token]
-            told = [each for each in waiting if _tell(snapshot, move, streams, each)]
-            has |= dict.fromkeys(told, move.token)
-            log.info("nodes told where the cluster goes", address=move.scheduler, count=len(told))
-            await clock.sleep(_LOOK_S)  # for what is on its way to them
+            waiting = [
+                node_id for node_id in streams.connected() if sent_tokens.get(node_id) != move.token
+            ]
+            notified = [
+                node_id for node_id in waiting if _send_rejoin(snapshot, move, streams, node_id)
+            ]
+            sent_tokens |= dict.fromkeys(notified, move.token)
+            log.info(
+                "nodes told where the cluster goes", address=move.scheduler, count=len(notified)
+            )
+            await clock.sleep(_POLL_INTERVAL_S)  # let messages in flight arrive
             revision = snapshot.mod_revisions[MOVING]
             compare = Compare(MOVING, CompareField.MOD_REVISION, revision)
             await store.commit(Txn((compare,), (Delete(MOVING),)))
-        except Unavailable:  # the store is being listed again
+        except Unavailable:  # the mirror is resyncing
             continue
         except DrayError as error:
             log.warning("nodes are told again where the cluster goes", error=str(error))
 
 
-def _tell(snapshot: Snapshot, move: MoveRecord, streams: NodeStreams, node_id: NodeId) -> bool:
-    """Tell one node, unless it is where the cluster goes; return whether it was there."""
-    info, goal = streams.observations.info(node_id), parse_host_port(move.scheduler)
-    if info is None or info.advertise_address == goal.host:
+def _send_rejoin(
+    snapshot: Snapshot, move: MoveRecord, streams: NodeStreams, node_id: NodeId
+) -> bool:
+    """Ask a node to rejoin, unless it is the destination; return whether the message was queued."""
+    info, destination = streams.observations.info(node_id), parse_host_port(move.scheduler)
+    if info is None or info.advertise_address == destination.host:
         return False
     record = snapshot.nodes.get(node_id)
-    own = {info.advertise_address, record.name if record is not None else ""}
+    identifiers = {info.advertise_address, record.name if record is not None else ""}
     # The stored role outlasts a scheduler that is restarting just now.
     has_role = record is not None and record.is_manager
-    is_manager = has_role or not own.isdisjoint(scheduler_hosts(snapshot))
+    is_manager = has_role or not identifiers.isdisjoint(scheduler_hosts(snapshot))
     token = move.manager_token if is_manager else move.token
-    return streams.rejoin(node_id, Rejoin(goal, token, is_manager))
+    return streams.rejoin(node_id, Rejoin(destination, token, is_manager))

@@ -1,9 +1,8 @@
-"""Takes replaced gossip keys out of use, so that whoever had no more than those is left out.
+"""Retires old gossip keys after a rotation, locking out hosts that have only those.
 
-A key is replaced by hand (`dray node rotate-key`) or when a node is removed. The older keys go when
-every node has the new ring: all that live have a stream, which brings it. A node that is down gets
-it when it connects again. One that is neither keeps the older keys in use: without them the others
-would take it for dead.
+A key is rotated by `dray node rotate-key`, or when a node is removed. Old keys are deleted once
+every node is either connected, and so has the new keyring, or down, and gets it when it reconnects.
+Any other node keeps the old keys in use: without them its peers would take it for dead.
 """
 
 from __future__ import annotations
@@ -24,8 +23,8 @@ from dray.scheduler.store.interface import Committed, Compare, CompareField, Put
 
 __all__ = ["HELD_S", "retire_keys"]
 
-HELD_S: Final = 10.0  # for as long every node must have had its stream, and the ring been the same
-_LOOK_S: Final = 1.0
+HELD_S: Final = 10.0  # the keyring must be unchanged, and nodes connected, for this long
+_POLL_INTERVAL_S: Final = 1.0
 
 
 async def retire_keys(
@@ -39,23 +38,23 @@ async def retire_keys(
     ring: object = None
     since_s = 0.0
     while True:
-        await sleep_in_step(clock, _LOOK_S)
+        await sleep_in_step(clock, _POLL_INTERVAL_S)
         try:
             snapshot = snapshot_now()
-        except Unavailable:  # the store is being listed again
+        except Unavailable:  # the mirror is resyncing
             continue
         if len(snapshot.keyring) < 2:
             continue
-        if snapshot.keyring != ring or not _have_all(snapshot, streams):
+        if snapshot.keyring != ring or not _are_all_connected_or_down(snapshot, streams):
             ring, since_s = snapshot.keyring, clock.monotonic_s()
         elif clock.monotonic_s() - since_s >= HELD_S:
             try:
-                await _keep_primary(store, snapshot, log)
+                await _delete_old_keys(store, snapshot, log)
             except DrayError as error:
                 log.warning("replaced gossip keys stay in use", error=str(error))
 
 
-def _have_all(snapshot: Snapshot, streams: NodeStreams) -> bool:
+def _are_all_connected_or_down(snapshot: Snapshot, streams: NodeStreams) -> bool:
     """Return whether each node has a stream, or is down."""
     missing = snapshot.nodes.keys() - set(streams.connected())
     if not missing:
@@ -66,7 +65,7 @@ def _have_all(snapshot: Snapshot, streams: NodeStreams) -> bool:
     )
 
 
-async def _keep_primary(store: Store, snapshot: Snapshot, log: Logger) -> None:
+async def _delete_old_keys(store: Store, snapshot: Snapshot, log: Logger) -> None:
     kept = tuple(key for key in snapshot.keyring if key.primary)
     compare = Compare(KEYRING, CompareField.MOD_REVISION, snapshot.mod_revisions[KEYRING])
     put = Put(KEYRING, encode(KeyringRecord(kept)))

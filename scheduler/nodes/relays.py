@@ -1,7 +1,7 @@
-"""Carries users' calls to nodes: a relay is requested on the node's stream, and opened by the node.
+"""Relays users' streaming calls, such as logs, exec and copy, through the leader to a node.
 
-The relay's random id proves that the relay was requested; it can be used once. Flow control is
-gRPC's: what the user does not read stops the node, and the other way round.
+The leader requests a relay on the node's stream, and the node opens it as a separate RPC. A random
+single-use id proves that the relay was requested. gRPC provides backpressure in both directions.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class NodeRelay:
         self.node_id = node_id
         self.copied_bytes = 0
         self._context: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        self._is_over = asyncio.Event()
+        self._closed = asyncio.Event()
         self._has_ended = False
 
     async def serve(self, context: Any) -> None:
@@ -57,10 +57,10 @@ class NodeRelay:
             return  # the user has given up
         self._context.set_result(context)
         try:
-            await self._is_over.wait()
+            await self._closed.wait()
         finally:
             self._has_ended = True
-            self._is_over.set()
+            self._closed.set()
 
     async def opened(self) -> None:
         """Wait for the node."""
@@ -70,9 +70,9 @@ class NodeRelay:
         """End the relay: the node's call ends, and a waiting caller gets an error."""
         self._has_ended = True
         if not self._context.done():
-            self._context.set_exception(self._lost())
+            self._context.set_exception(self._connection_lost_error())
             self._context.exception()  # mark as retrieved: perhaps nobody waits
-        self._is_over.set()
+        self._closed.set()
 
     async def output(self) -> AsyncIterator[RelayOutput]:
         """Yield what the node sends, until its end; see `api.core.interfaces.Relay`."""
@@ -81,14 +81,14 @@ class NodeRelay:
             try:
                 request = await context.read()
             except (grpc.RpcError, grpc.aio.UsageError, asyncio.InvalidStateError) as error:
-                raise self._lost() from error
+                raise self._connection_lost_error() from error
             if request is grpc.aio.EOF:
-                raise self._lost()
+                raise self._connection_lost_error()
             kind = request.WhichOneof("message")
             if kind == "end":
-                self._end(request.end)
+                self._handle_end(request.end)
                 return
-            item = _output(kind, request)
+            item = _decode_output(kind, request)
             if item is not None:
                 yield item
 
@@ -97,28 +97,28 @@ class NodeRelay:
         if isinstance(message, bytes):
             await self._write(node_pb2.RelayResponse(archive=message))
         else:
-            said = to_proto(message, stream_pb2.ExecInput)
-            await self._write(node_pb2.RelayResponse(exec_input=said))
+            exec_input = to_proto(message, stream_pb2.ExecInput)
+            await self._write(node_pb2.RelayResponse(exec_input=exec_input))
 
     async def end_input(self) -> None:
-        """Tell the node that the archive is whole."""
+        """Tell the node that the archive is complete."""
         await self._write(node_pb2.RelayResponse(archive_end=True))
 
     async def _write(self, response: node_pb2.RelayResponse) -> None:
         context = await self._context
         if self._has_ended:
-            raise self._lost()
+            raise self._connection_lost_error()
         try:
             await context.write(response)
         except (grpc.RpcError, grpc.aio.UsageError, asyncio.InvalidStateError) as error:
-            raise self._lost() from error
+            raise self._connection_lost_error() from error
 
-    def _end(self, end: node_pb2.RelayEnd) -> None:
+    def _handle_end(self, end: node_pb2.RelayEnd) -> None:
         self.copied_bytes = end.copied_bytes
         if end.code:
             raise error_from_proto(end.code, end.error.message, end.error.SerializeToString())
 
-    def _lost(self) -> Unavailable:
+    def _connection_lost_error(self) -> Unavailable:
         return Unavailable(
             f"node {self.node_id}, or the connection to it, was lost: the answer is incomplete",
             hint="try again",
@@ -163,7 +163,7 @@ class Relays:
         self._waiting[relay_id] = relay
         try:
             streams.open_relay(node_id, replace(request, relay_id=relay_id))
-            await self._wait(relay)
+            await self._wait_until_open(relay)
             yield relay
         finally:
             self._waiting.pop(relay_id, None)
@@ -190,7 +190,7 @@ class Relays:
         for relay in self._open:
             relay.close()
 
-    async def _wait(self, relay: NodeRelay) -> None:
+    async def _wait_until_open(self, relay: NodeRelay) -> None:
         try:
             async with asyncio.timeout(RELAY_OPENS_WITHIN_S):
                 await relay.opened()
@@ -201,7 +201,7 @@ class Relays:
             ) from None
 
 
-def _output(kind: str | None, request: node_pb2.RelayRequest) -> RelayOutput | None:
+def _decode_output(kind: str | None, request: node_pb2.RelayRequest) -> RelayOutput | None:
     """Return a node's message on a relay; None: this version does not know its kind."""
     match kind:
         case "log_lines":

@@ -1,8 +1,8 @@
-"""The gRPC service for nodes (`NodeService` of node.proto).
+"""Implements the gRPC service for nodes (`NodeService` in node.proto).
 
-While this scheduler leads it has the `NodeStreams` of its term; otherwise nodes are told who leads.
-Messages that the contract does not allow are refused with a reason, never by the stream's end
-alone.
+While this scheduler leads, it holds the term's `NodeStreams`; otherwise it redirects nodes to the
+leader. A message that violates the protocol is refused with a reason, never just by closing the
+stream.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ __all__ = ["HELLO_WITHIN_S", "NodeService", "SchedulerIdentity"]
 
 HELLO_WITHIN_S: Final = 5.0
 WRITE_WITHIN_S: Final = 30.0  # a node that does not read for this long is disconnected
-ELECTION_WITHIN_S: Final = 2.0  # so long a node waits here for the next leader
+ELECTION_WITHIN_S: Final = 2.0  # a node waits here this long for the next leader
 ELECTION_LOOK_S: Final = 0.1
 CONFIGURE_EVERY_S: Final = 0.5
 REGISTER_TRIES_MAX: Final = 5
@@ -78,7 +78,7 @@ ReadContent: TypeAlias = Callable[[str, ContentRef], Awaitable[ContentRecord]]
 Raises `NotFound` when it is no longer kept.
 """
 NoteLeader: TypeAlias = Callable[[WitnessEvidence, Epoch], None]
-"""Takes what a node found about the host of the leader of that epoch."""
+"""Receives a node's probe result for the host of the leader of that epoch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +135,9 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         self._admissions = asyncio.Semaphore(ADMISSIONS_MAX)
         self._nodes: Mapping[NodeId, NodeRecord] = {}
         self._registered: frozenset[NodeId] = frozenset()
-        self._taken: set[int] = set()  # subnets, by position, of nodes that are being registered
+        self._reserved_subnets: set[int] = (
+            set()
+        )  # subnets, by position, of nodes that are being registered
         self._callers: Callers | None = None
         self.relays = Relays(self._current_streams, random_bits=random_bits, clock=clock)
         self._image_copies = ImageCopies(self.relays)
@@ -176,7 +178,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         return self._streams
 
     def _registered_now(self) -> frozenset[NodeId]:
-        """Return the registered nodes; the last known ones while the store is listed again."""
+        """Return the registered nodes; the last known ones while the mirror resyncs."""
         with contextlib.suppress(Unavailable):
             nodes = self._snapshot().nodes
             if nodes is not self._nodes:
@@ -258,15 +260,15 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             self._check_caller(context, node_id)
             streams = self._current_streams()
         except DrayError as error:
-            await context.abort(grpc.StatusCode(_status(error)), str(error))
+            await context.abort(grpc.StatusCode(_grpc_status(error)), str(error))
             raise
         original = await streams.find_original(node_id, request.boot_id, _host_of(context))
         return node_pb2.CheckIdentityResponse(original_address=original)
 
     async def _elected(self, hello: m.Hello) -> NodeStreams | None:
-        """Let a node wait for the next leader; return this scheduler's streams if it is the one.
+        """Hold a node's call until an election ends; return the streams if this scheduler won.
 
-        It waits while nobody leads, or only somebody whose host is silent to it.
+        It waits while there is no leader, or the node finds the leader's host silent.
         """
         with contextlib.suppress(TimeoutError, Unavailable):
             async with asyncio.timeout(ELECTION_WITHIN_S):
@@ -293,7 +295,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                     push = assignment_push(self._snapshot(), hello.node.node_id)
                     welcome = self._welcome(admitted, hello, streams)
                     return streams.open(hello, welcome, push)
-        except Unavailable:  # the term has ended, or the store is being listed again
+        except Unavailable:  # the term has ended, or the mirror is resyncing
             admitted = self._not_leader()
         self._log.info(
             "node refused",
@@ -319,11 +321,11 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
     @property
     def _has_authority(self) -> bool:
-        """Whether the cluster issues certificates, and so knows who takes part."""
+        """Whether the cluster has a CA, so that nodes are authenticated."""
         return self._callers is not None and self._callers.has_authority
 
     def _proven(self, hello: m.Hello, context: Any) -> m.Hello | m.Refused:
-        """Return a Hello, or its refusal if somebody else than that node says it."""
+        """Return the Hello, or a refusal if the caller is not the node that it names."""
         try:
             self._check_caller(context, hello.node.node_id)
         except PermissionDenied as error:
@@ -335,7 +337,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         return replace(hello, node=node)
 
     def _check_caller(self, context: Any, node_id: NodeId) -> None:
-        """Check that a call is made by the node that it speaks for.
+        """Check that a call comes from the node that it names.
 
         Raises:
             PermissionDenied: It is not.
@@ -350,35 +352,35 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         try:
             was_removed = await self._was_removed(hello)
         except DrayError:
-            return m.NotLeader()  # the store is away: the node tries again
+            return m.NotLeader()  # the store is unavailable: the node retries
         for _ in range(REGISTER_TRIES_MAX):
             snapshot = self._snapshot()
             refused = refusal(hello, snapshot.cluster, streams.epoch, self._identity.version)
             now_unix_s = self._clock.unix_s()
-            found = refused or registration(
+            result = refused or registration(
                 hello,
                 snapshot,
                 now_unix_s,
-                taken=self._taken,
+                taken=self._reserved_subnets,
                 has_authority=self._has_authority,
                 was_removed=was_removed,
             )
-            is_gone = isinstance(found, m.Refused) and found.reason is m.RefusedReason.REMOVED
+            is_gone = isinstance(result, m.Refused) and result.reason is m.RefusedReason.REMOVED
             if is_gone and snapshot.revision < streams.epoch.create_revision:
                 return m.NotLeader()  # a node of the last term may not be in the mirror yet
-            if isinstance(found, m.Refused) or found.txn is None:
-                return found
+            if isinstance(result, m.Refused) or result.txn is None:
+                return result
             try:
-                with self._taking(found.subnet):
-                    if await self._register(found.txn):
+                with self._taking(result.subnet):
+                    if await self._register(result.txn):
                         self._log.info(
-                            "node registered", node=found.record.name, node_id=hello.node.node_id
+                            "node registered", node=result.record.name, node_id=hello.node.node_id
                         )
-                        return found
+                        return result
             except AmbiguousWrite:
                 await self._clock.sleep(0.1)  # the mirror will show whether it was applied
             except DrayError:
-                return m.NotLeader()  # the store is away: the node tries again
+                return m.NotLeader()  # the store is unavailable: the node retries
         return m.NotLeader()
 
     async def _was_removed(self, hello: m.Hello) -> bool:
@@ -399,11 +401,11 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
     def _taking(self, subnet: int | None) -> Iterator[None]:
         """Reserve a subnet while its node is being registered."""
         taken = set() if subnet is None else {subnet}
-        self._taken |= taken
+        self._reserved_subnets |= taken
         try:
             yield
         finally:
-            self._taken -= taken
+            self._reserved_subnets -= taken
 
     async def _catch_up(self, revision: StoreRevision) -> None:
         """Wait at most 1 s until the mirror has reached a revision."""
@@ -451,7 +453,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         await context.write(response)
 
     def _take_evidence(self, hello: m.Hello) -> None:
-        """Note what a node found about the last leader's host; a removed one is not believed."""
+        """Record a node's probe result for the last leader's host, unless the node was removed."""
         if self._has_authority and hello.node.node_id not in self._snapshot().nodes:
             return
         if hello.last_leader is not None and hello.last_leader_epoch is not None:
@@ -467,12 +469,12 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
     def _welcome(self, admitted: Registration, hello: m.Hello, streams: NodeStreams) -> m.Welcome:
         snapshot = self._snapshot()
-        seeds = _seeds(streams, hello.node.node_id)
+        seeds = _gossip_seeds(streams, hello.node.node_id)
         config = m.NodeConfig(
             admitted.record,
             snapshot.keyring,
             seeds,
-            _schedulers(snapshot),
+            _scheduler_addresses(snapshot),
             authorities=self._authorities(snapshot),
         )
         return m.Welcome(
@@ -485,35 +487,39 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         )
 
     def _authorities(self, snapshot: Snapshot) -> tuple[str, ...]:
-        """Return the ids of the authorities that nodes are to trust, the one that signs first."""
+        """Return the ids of the CAs that nodes should trust, the signing one first."""
         if not self._has_authority or snapshot.authority is None:
             return ()
         return tuple(map(id_of, in_use(snapshot.authority, self._clock.unix_s())))
 
     async def _configure(self, streams: NodeStreams) -> None:
         """Send nodes their configuration whenever something of it has changed."""
-        told: tuple[Snapshot, list[NodeId], tuple[str, ...]] | None = None
-        looked: tuple[object, ...] = ()
+        last_sent: tuple[Snapshot, list[NodeId], tuple[str, ...]] | None = None
+        last_version: tuple[object, ...] = ()
         registered: frozenset[NodeId] = frozenset()
         removed: tuple[NodeId, ...] = ()
         while True:
             await sleep_in_step(self._clock, CONFIGURE_EVERY_S)
             try:
                 snapshot = self._snapshot()
-            except Unavailable:  # the store is being listed again
+            except Unavailable:  # the mirror is resyncing
                 continue
             authorities = self._authorities(snapshot)
-            now = (snapshot.revision, streams.opened_count, authorities)
-            if now == looked:
+            version = (snapshot.revision, streams.opened_count, authorities)
+            if version == last_version:
                 continue
-            looked, connected = now, streams.connected()
-            is_same = told is not None and told[1:] == (connected, authorities)
-            if told is None or not is_same or not _tells_the_same(told[0], snapshot):
-                told = (snapshot, connected, authorities)
+            last_version, connected = version, streams.connected()
+            is_same = last_sent is not None and last_sent[1:] == (connected, authorities)
+            if (
+                last_sent is None
+                or not is_same
+                or not _has_same_node_config(last_sent[0], snapshot)
+            ):
+                last_sent = (snapshot, connected, authorities)
                 gone = sorted(registered - snapshot.nodes.keys())
                 removed = (*removed, *gone)[-REMOVED_MAX:]
                 registered = frozenset(snapshot.nodes)
-                schedulers = _schedulers(snapshot)
+                schedulers = _scheduler_addresses(snapshot)
                 for node_id in connected:
                     record = snapshot.nodes.get(node_id)
                     if record is not None:
@@ -530,7 +536,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             self._check_caller(context, NodeId(id_text(request.node_id)))
             return await self._content(request)
         except DrayError as error:
-            await context.abort(grpc.StatusCode(_status(error)), str(error))
+            await context.abort(grpc.StatusCode(_grpc_status(error)), str(error))
             raise
 
     async def _content(self, request: node_pb2.GetContentRequest) -> node_pb2.GetContentResponse:
@@ -542,9 +548,9 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         ref = from_proto(request.content, ContentRef, name="content")
         push = streams.pushes.get(node_id)
         allowed = {
-            (parts.project, each)
+            (parts.project, content)
             for parts in (push.projects if push else ())
-            for each in parts.contents
+            for content in parts.contents
         }
         if (request.project, ref) not in allowed:
             raise PermissionDenied(f"no task of node {node_id} uses {ref.key} of {request.project}")
@@ -557,18 +563,18 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             node_id, task_id = NodeId(id_text(request.node_id)), TaskId(id_text(request.task_id))
             self._check_caller(context, node_id)
             streams = self._current_streams()
-            seen = streams.observations
-            if not seen.is_up(node_id) or seen.life(node_id) != request.life:
+            observations = streams.observations
+            if not observations.is_up(node_id) or observations.life(node_id) != request.life:
                 raise PermissionDenied(f"node {node_id} has no stream with life {request.life}")
-            infos = filter(None, map(seen.info, streams.connected()))
+            infos = filter(None, map(observations.info, streams.connected()))
             platforms = {info.node_id: info.platform for info in infos}
-            attempts = seen.observed().attempts
+            attempts = observations.observed().attempts
             sources = image_sources(self._snapshot(), attempts, platforms, node_id, task_id)
             async with contextlib.aclosing(self._image_copies.archive(sources)) as pieces:
                 async for piece in pieces:
                     await context.write(node_pb2.CopyImageResponse(archive=piece))
         except DrayError as error:
-            await context.abort(grpc.StatusCode(_status(error)), error.message)
+            await context.abort(grpc.StatusCode(_grpc_status(error)), error.message)
 
     async def Relay(self, request_iterator: Any, context: Any) -> None:  # type: ignore[override]
         """Carry one call of a user to the node; see node.proto."""
@@ -583,7 +589,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         except TimeoutError:
             await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "no RelayHello came")
         except DrayError as error:
-            await context.abort(grpc.StatusCode(_status(error)), str(error))
+            await context.abort(grpc.StatusCode(_grpc_status(error)), str(error))
         else:
             await relay.serve(context)
 
@@ -600,7 +606,7 @@ def _receive(streams: NodeStreams, link: Link, request: Any) -> None:
         streams.receive(link, message)
 
 
-def _tells_the_same(one: Snapshot, other: Snapshot) -> bool:
+def _has_same_node_config(one: Snapshot, other: Snapshot) -> bool:
     """Return whether nodes' configurations are the same in two snapshots."""
     return (
         one.nodes is other.nodes
@@ -610,23 +616,23 @@ def _tells_the_same(one: Snapshot, other: Snapshot) -> bool:
     )
 
 
-def _status(error: DrayError) -> Any:
-    return next(each.value for each in grpc.StatusCode if each.value[0] == error.code.value)
+def _grpc_status(error: DrayError) -> Any:
+    return next(status.value for status in grpc.StatusCode if status.value[0] == error.code.value)
 
 
-def _seeds(streams: NodeStreams, joining: NodeId) -> tuple[HostPort, ...]:
+def _gossip_seeds(streams: NodeStreams, joining: NodeId) -> tuple[HostPort, ...]:
     """Return connected members for joining gossip: those after the node in the ring of ids."""
     ring = streams.connected_after(joining, SEEDS_MAX)
     infos = [streams.observations.info(node_id) for node_id in ring]
     return tuple(HostPort(info.advertise_address, info.gossip_port) for info in infos if info)
 
 
-def _schedulers(snapshot: Snapshot) -> tuple[HostPort, ...]:
+def _scheduler_addresses(snapshot: Snapshot) -> tuple[HostPort, ...]:
     """Return the addresses of the schedulers, the leader's first."""
-    found = []
+    addresses = []
     for address in snapshot.scheduler_addresses:
         try:
-            found.append(parse_host_port(address))
+            addresses.append(parse_host_port(address))
         except InvalidRequest:
             continue  # written by a newer version in another format
-    return tuple(found)
+    return tuple(addresses)

@@ -1,6 +1,6 @@
-"""Runs the nodes' streams of one term: connects `Sessions` with the streams and the clock.
+"""Drives the leader's node streams for one term, performing the effects of `Sessions`.
 
-It owns the clock, the links that carry messages, and the event that wakes the next round.
+It owns the clock, the outgoing message queues, and the event that triggers the next round.
 Everything here runs in one event loop.
 """
 
@@ -60,9 +60,9 @@ from dray.tasks import first_of
 
 __all__ = ["CHANGES_KEPT_MAX", "Link", "NodeStreams"]
 
-TICK_SHARE: Final = 4.0  # pause between ticks, in durations of one: thousands of nodes take longer
+TICK_SHARE: Final = 4.0  # pause this many times as long as a tick takes, for large clusters
 TICK_MAX_S: Final = 0.3
-CALM_S: Final = 1.0  # pause while every node is ready; a removed one is told that late at most
+CALM_S: Final = 1.0  # while every node is ready; bounds the delay in noticing a removal
 ORIGINAL_TIMEOUT_S: Final = 3.0  # for a node to show that it runs; below the timeout of a Hello
 CLOCK_STEP_S: Final = 10.0  # a smaller change of the wall clock is not treated as a step
 UNREAD_LENGTH_MAX: Final = 200  # characters of the error of an unreadable report
@@ -80,7 +80,7 @@ class Link:
         self.ingress: IngressConfig | None = None
         self.activity = asyncio.Event()  # set by each message of the node, and by the stream's end
         self._outbox = Outbox()
-        self._news = asyncio.Event()
+        self._has_output = asyncio.Event()
         self._last: Down | None = None
         self._is_ending = False
 
@@ -88,18 +88,18 @@ class Link:
         """Add a message; a node that leaves too many unread is disconnected."""
         if not self._outbox.put(message):
             self._outbox, self._is_ending = Outbox(), True
-        self._news.set()
+        self._has_output.set()
 
     def put_assignment(self, push: AssignmentPush) -> None:
         """Add an assignment; it replaces an unsent one."""
         self._outbox.put_assignment(push)
-        self._news.set()
+        self._has_output.set()
 
     def end(self, message: Down | None = None) -> None:
         """Send what is unsent, then this, then nothing more."""
         if not self._is_ending:
             self._is_ending, self._last = True, message
-            self._news.set()
+            self._has_output.set()
 
     async def next(self) -> Down | None:
         """Return the next message to send, waiting for one; None: the stream is to end."""
@@ -110,8 +110,8 @@ class Link:
             if self._is_ending:
                 last, self._last = self._last, None
                 return last
-            self._news.clear()
-            await self._news.wait()
+            self._has_output.clear()
+            await self._has_output.wait()
 
 
 class NodeStreams:
@@ -156,9 +156,9 @@ class NodeStreams:
         self._numbers = iter(numbers) if numbers else itertools.count(1)
         self._links: dict[int, Link] = {}
         self._changed = asyncio.Event()
-        self._stirred = asyncio.Event()  # something may have ended the calm
+        self._tick_needed = asyncio.Event()  # something may have ended the calm
         self._changes: list[ConditionChange] = []
-        self._is_over = False
+        self._has_term_ended = False
         self._boot_unix_s = clock.unix_s() - clock.boottime_s()
 
     async def run(self) -> None:
@@ -168,14 +168,14 @@ class NodeStreams:
             self.tick()
             took_s = self._clock.monotonic_s() - start_s
             if self._sessions.is_calm:
-                await self._rest()
+                await self._wait_while_idle()
             else:
                 await self._clock.sleep(min(max(TICK_S, TICK_SHARE * took_s), TICK_MAX_S))
 
-    async def _rest(self) -> None:
+    async def _wait_while_idle(self) -> None:
         """Wait for `CALM_S`, or until something is to be judged."""
-        self._stirred.clear()
-        await first_of(sleep_in_step(self._clock, CALM_S), self._stirred.wait())
+        self._tick_needed.clear()
+        await first_of(sleep_in_step(self._clock, CALM_S), self._tick_needed.wait())
 
     def tick(self) -> None:
         """Update what changes with time alone; due every `TICK_S`."""
@@ -184,7 +184,7 @@ class NodeStreams:
         self._handle(Ticked(self._registered(), now_unix_s))
 
     def read_clock(self) -> float:
-        """Return the wall clock; if somebody has set it, first move all observed times with it."""
+        """Return the wall clock; if it has jumped, first shift all observed times with it."""
         now_unix_s = self._clock.unix_s()
         before_s, self._boot_unix_s = self._boot_unix_s, now_unix_s - self._clock.boottime_s()
         if abs(step_s := self._boot_unix_s - before_s) >= CLOCK_STEP_S:
@@ -203,7 +203,7 @@ class NodeStreams:
         Raises:
             Unavailable: The term is over.
         """
-        if self._is_over:
+        if self._has_term_ended:
             raise Unavailable("this scheduler no longer leads")
         self.opened_count += 1
         link = Link(next(self._numbers))
@@ -213,10 +213,11 @@ class NodeStreams:
         return link
 
     async def find_original(self, node_id: NodeId, boot_id: str, address: str) -> str:
-        """Return the address of another host that runs as a node, and note the caller as its copy.
+        """Detect a cloned host: return the address of another host that runs as the same node.
 
-        A stream from another boot may be left over from before a power cut, so it must answer.
-        It gives way to a caller that has the node's advertised address, if it has not.
+        A stream from another boot may be left over from before a power cut, so it must answer a
+        ping. It yields to a caller that has the node's advertised address, if it does not have that
+        itself.
 
         Args:
             node_id: The node id that the caller claims.
@@ -274,7 +275,7 @@ class NodeStreams:
 
     def close(self, message: Down) -> None:
         """End the term: every stream ends with this message."""
-        self._is_over = True
+        self._has_term_ended = True
         for link in self._links.values():
             link.end(message)
         self._changed.set()
@@ -282,7 +283,7 @@ class NodeStreams:
     # ---- what the leader sends
 
     def push(self, push: AssignmentPush) -> None:
-        """Send a node its assignment, now or when it connects; of several the latest.
+        """Send a node its assignment, now or when it connects; the latest one wins.
 
         Args:
             push: Its `specs` hold every revision that its tasks run.
@@ -295,13 +296,13 @@ class NodeStreams:
         Gossip's seeds are not compared: only a node that joins needs them.
         """
         link = self._link(node_id)
-        if link is None or (link.config is not None and _same(link.config, config)):
+        if link is None or (link.config is not None and _is_same_config(link.config, config)):
             return
         link.config = config
         link.put(config)
 
     def tell_proxy(self, node_id: NodeId, config: IngressConfig) -> None:
-        """Send a node what its proxy does, if it differs from the last one on its stream."""
+        """Send a node its proxy configuration, if it differs from the last one on its stream."""
         link = self._link(node_id)
         if link is not None and link.ingress != config:
             link.ingress = config
@@ -313,7 +314,7 @@ class NodeStreams:
 
     def connected_after(self, node_id: NodeId, count: int) -> list[NodeId]:
         """Return up to `count` other nodes with a stream that is up, next in the ring of ids."""
-        others = (each for each in self._sessions.after(node_id) if self._link(each))
+        others = (other_id for other_id in self._sessions.after(node_id) if self._link(other_id))
         return list(itertools.islice(others, count))
 
     @property
@@ -322,12 +323,12 @@ class NodeStreams:
         return self._sessions.pushes
 
     async def remove_orphans(self, node_id: NodeId, task_ids: tuple[TaskId, ...]) -> None:
-        """Tell a node to end orphans.
+        """Tell a node to remove orphaned containers.
 
         Raises:
             Unavailable: The node has no stream.
         """
-        self._told(node_id, RemoveOrphans(task_ids))
+        self._send_or_raise(node_id, RemoveOrphans(task_ids))
 
     def remove_volumes(self, node_id: NodeId, project: str, names: tuple[str, ...]) -> None:
         """Tell a node to remove volumes of a project; without a stream nothing is sent."""
@@ -348,7 +349,7 @@ class NodeStreams:
         Raises:
             Unavailable: The node has no stream.
         """
-        self._told(node_id, message)
+        self._send_or_raise(node_id, message)
 
     # ---- what nodes reported
 
@@ -358,7 +359,7 @@ class NodeStreams:
         self._changed.clear()
 
     def traffic(self) -> TrafficRates:
-        """Return what the cluster's proxies answered in the last minute."""
+        """Return the requests that the ingress proxies served in the last minute."""
         return self.observations.traffic.rates(self._clock.monotonic_s())
 
     def take_changes(self) -> tuple[ConditionChange, ...]:
@@ -372,7 +373,7 @@ class NodeStreams:
         stream = self._sessions.stream_of(node_id)
         return None if stream is None else self._links.get(stream)
 
-    def _told(self, node_id: NodeId, message: Down) -> None:
+    def _send_or_raise(self, node_id: NodeId, message: Down) -> None:
         link = self._link(node_id)
         if link is None:
             raise Unavailable(f"node {node_id} has no stream to the leader")
@@ -382,11 +383,11 @@ class NodeStreams:
         if isinstance(event, Opened | Closed) or (
             isinstance(event, Received) and isinstance(event.message, EvidenceReport | Goodbye)
         ):
-            self._stirred.set()
+            self._tick_needed.set()
         for effect in self._sessions.handle(event, self._clock.monotonic_s()):
-            self._carry_out(effect)
+            self._perform(effect)
 
-    def _carry_out(self, effect: Effect) -> None:
+    def _perform(self, effect: Effect) -> None:
         match effect:
             case Tell(stream, message):
                 if stream in self._links:
@@ -400,9 +401,9 @@ class NodeStreams:
             case Changed():
                 self._changed.set()
             case Judged(changes):
-                self._note(changes)
+                self._record_changes(changes)
 
-    def _note(self, changes: tuple[ConditionChange, ...]) -> None:
+    def _record_changes(self, changes: tuple[ConditionChange, ...]) -> None:
         self._changes = [*self._changes, *changes][-CHANGES_KEPT_MAX:]
         self._changed.set()
         for change in changes:
@@ -414,5 +415,5 @@ class NodeStreams:
             )
 
 
-def _same(one: NodeConfig, other: NodeConfig) -> bool:
+def _is_same_config(one: NodeConfig, other: NodeConfig) -> bool:
     return replace(one, gossip_seeds=other.gossip_seeds) == other

@@ -1,1 +1,1 @@
-"""Which scheduler leads? A pure machine, and the driver that carries its effects to the store."""
+"""Leader election over etcd: a pure state machine, and the driver that performs its effects."""

@@ -1,27 +1,27 @@
-"""The election as a pure state machine over one lease and one key.
+"""Implements leader election as a pure state machine over one etcd lease and one key.
 
-Every scheduler holds one lease, from its start to its end. Its announcement is attached to it, and
-the leader key while it leads. The rules:
+Every scheduler holds one lease while it runs. Its scheduler record is attached to that lease, and
+so is the leader key while it leads. The rules:
 
 1. A scheduler that holds a lease and sees no leader key tries to create the key. The store lets one
-   win. The term's epoch is (generation of the cluster, create revision of the key).
-2. A lease is renewed every third of its time. Its holder counts from before it *sent* the renewal,
-   and stops leading by itself before the store can have expired the lease.
+   win. The term's epoch is (cluster generation, create revision of the key).
+2. A lease is renewed every third of its TTL. Its holder counts from before it *sent* the renewal,
+   and steps down before the store can have expired the lease.
 3. The term ends when the key is gone or belongs to another scheduler, when the lease may have
    expired, when a higher epoch was seen, or when the generation has changed. Writes of a deposed
    leader are fenced off: every transaction compares the create revision of the leader key.
-4. With proof of the leader's death its lease is revoked, so that the key goes at once. Proof is:
-   its address refuses connections, nodes have found its host silent, or the key is from an earlier
-   life of this very scheduler. A wrong proof costs an election, never a second writer.
-5. A scheduler does not lead if it has seen a higher epoch than its own would be, or a later
-   revision of the store: the store was restored from a backup, and the operator has to confirm that
-   by raising the generation. Pairs of generation and revision are compared, so that this is one
-   comparison. Whoever has seen the store go back does not lead it even when its revision has grown
-   past the old one: what was planned in between is still missing there.
+4. If the leader is proved dead, its lease is revoked, which deletes the key at once. Proof is: its
+   address refuses connections, nodes report its host as silent, or the key is from an earlier
+   process of this same scheduler. A wrong proof costs an election, never a second writer.
+5. A scheduler does not lead if it has seen a higher epoch than its own would be, or a later store
+   revision: the store was restored from a backup, and the operator must confirm that by raising
+   the generation. Both cases are one comparison of (generation, revision) pairs. A scheduler that
+   has seen the revision go back refuses to lead even after it grows past the old one, because the
+   changes planned in between are still missing.
 
 `handle(event, now_s)` returns effects; `wake_at_s` is the time of the next call if no event comes.
-The machine asks for one store operation of each kind at a time and expects its outcome as an event.
-It depends on the last state that it was told, not on the order of messages: any may be repeated or
+At most one store operation of each kind is in flight, and its outcome arrives as an event.
+Decisions depend on the last reported state, not on message order: any event may be repeated or
 late.
 """
 
@@ -69,9 +69,9 @@ __all__ = [
 RETRY_S: Final = 0.5  # after a failed operation on the store, whose client has retries of its own
 RENEWALS_PER_TTL: Final = 3  # two may fail before the lease is in danger
 RESTORED: Final = StoreRevision(2**63 - 1)
-"""In a position: the store of this generation went back. It is above all revisions of etcd."""
+"""Marks a position whose store generation went back in time; above every real etcd revision."""
 MARGIN_S: Final = (
-    0.2  # a leader stops this long before its lease may expire, for writes on their way
+    0.2  # a leader steps down this long before its lease may expire, for writes in flight
 )
 
 
@@ -86,7 +86,7 @@ class Role(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Parameters:
-    """The candidate, and how long its lease lasts without renewal, seconds."""
+    """The candidate's id, and its lease TTL in seconds."""
 
     scheduler_id: SchedulerId
     ttl_s: int
@@ -155,7 +155,7 @@ class Won:
 
 @dataclass(frozen=True, slots=True)
 class NotWon:
-    """The leader key was not created, or the answer was lost; the mirror will show which.
+    """The leader key was not created, or the response was lost; the mirror will show which.
 
     Attributes:
         revision: Revision of the store at the comparison; 0: unknown.
@@ -179,7 +179,7 @@ class Revoked:
 
 @dataclass(frozen=True, slots=True)
 class EpochSeen:
-    """A leader of this epoch was seen by somebody."""
+    """A node or scheduler has seen a leader of this epoch."""
 
     epoch: Epoch
 
@@ -217,21 +217,21 @@ Event: TypeAlias = (
 
 @dataclass(frozen=True, slots=True)
 class Grant:
-    """Ask for a lease; answer `LeaseGranted` or `NotGranted`."""
+    """Request a lease; report `LeaseGranted` or `NotGranted`."""
 
     ttl_s: int
 
 
 @dataclass(frozen=True, slots=True)
 class Renew:
-    """Renew the lease; answer `LeaseRenewed`, `NotRenewed` or `LeaseEnded`."""
+    """Renew the lease; report `LeaseRenewed`, `NotRenewed` or `LeaseEnded`."""
 
     lease: LeaseId
 
 
 @dataclass(frozen=True, slots=True)
 class Campaign:
-    """Create the leader key if it does not exist; answer `Won` or `NotWon`."""
+    """Create the leader key if it does not exist; report `Won` or `NotWon`."""
 
     lease: LeaseId
     generation: int
@@ -239,7 +239,7 @@ class Campaign:
 
 @dataclass(frozen=True, slots=True)
 class Revoke:
-    """End a lease and with it its keys; answer `Revoked`."""
+    """Revoke a lease, which deletes its keys; report `Revoked`."""
 
     lease: LeaseId
     reason: str
@@ -254,21 +254,21 @@ class StartTerm:
 
 @dataclass(frozen=True, slots=True)
 class EndTerm:
-    """Stop leading; answer `TermEnded` when all work of the term has stopped."""
+    """Stop leading; report `TermEnded` when all work of the term has stopped."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class Remember:
-    """Save the highest epoch that was seen, for after a restart."""
+    """Persist the highest epoch seen, so that it survives a restart."""
 
     epoch: Epoch
 
 
 @dataclass(frozen=True, slots=True)
 class Complain:
-    """Tell the operator why this scheduler may not lead; empty: it may again."""
+    """Report why this scheduler may not lead; an empty message clears the report."""
 
     message: str
 
@@ -286,7 +286,7 @@ class _Lease:
 
 
 class ElectionMachine:
-    """One scheduler's part in the election. See the top of this file."""
+    """One scheduler's election state machine; the module docstring has the rules."""
 
     def __init__(
         self, parameters: Parameters, *, highest: Epoch = NO_EPOCH, position: Epoch = NO_EPOCH
@@ -307,7 +307,7 @@ class ElectionMachine:
         self._seen: StoreSeen | None = None
         self._dead: dict[StoreRevision, str] = {}
         self._campaign_after = StoreRevision(0)
-        self._busy: set[type[Effect]] = set()
+        self._in_flight: set[type[Effect]] = set()
         self._retry_at_s = 0.0
         self._revoke_at_s = 0.0
         self._is_stopping = False
@@ -340,16 +340,16 @@ class ElectionMachine:
         if self._is_stopping:  # no more operations; the end of the term is an event
             return None if self._lease is None else self._lease.valid_until_s
         if self._lease is None:
-            if Grant not in self._busy:
+            if Grant not in self._in_flight:
                 times.append(self._retry_at_s)
         else:
             is_leading = self._role is Role.LEADING
             times.append(self._lease.valid_until_s - (MARGIN_S if is_leading else 0.0))
-            if Renew not in self._busy:
+            if Renew not in self._in_flight:
                 times.append(self._lease.renew_at_s)
-            if self._may_campaign() and Campaign not in self._busy:
+            if self._may_campaign() and Campaign not in self._in_flight:
                 times.append(self._retry_at_s)
-        if Revoke not in self._busy and self._lease_to_revoke() is not None:
+        if Revoke not in self._in_flight and self._lease_to_revoke() is not None:
             times.append(self._revoke_at_s)
         return min(times, default=None)
 
@@ -361,49 +361,49 @@ class ElectionMachine:
             now_s: Monotonic time; never less than before.
         """
         effects: list[Effect] = []
-        self._take(event, now_s, effects)
+        self._apply_event(event, now_s, effects)
         self._check_term(now_s, effects)
         self._check_lease(now_s, effects)
         self._check_key(now_s, effects)
         return effects
 
-    def _take(self, event: Event, now_s: float, effects: list[Effect]) -> None:
+    def _apply_event(self, event: Event, now_s: float, effects: list[Effect]) -> None:
         match event:
             case Tick():
                 pass
             case StoreSeen():
                 self._seen = event
-                self._see_position(Epoch(event.generation, event.revision), effects)
+                self._note_position(Epoch(event.generation, event.revision), effects)
                 if event.leader is not None:
-                    self._see_epoch(_epoch_of(event.leader), effects)
+                    self._note_epoch(_epoch_of(event.leader), effects)
             case LeaseGranted() | LeaseRenewed():
-                self._hold(event)
+                self._extend_lease(event)
             case NotGranted():
-                self._busy.discard(Grant)
+                self._in_flight.discard(Grant)
                 self._retry_at_s = now_s + RETRY_S
             case NotRenewed():
-                self._busy.discard(Renew)
+                self._in_flight.discard(Renew)
                 if self._lease is not None:
                     lease = self._lease
                     self._lease = _Lease(lease.lease, lease.valid_until_s, now_s + RETRY_S)
             case LeaseEnded():
-                self._busy.discard(Renew)
+                self._in_flight.discard(Renew)
                 if self._lease is not None and self._lease.lease == event.lease:
                     self._lease = None
             case Won():
-                self._busy.discard(Campaign)
+                self._in_flight.discard(Campaign)
                 self._win(event.lease, Epoch(event.generation, event.create_revision), effects)
             case NotWon():
-                self._busy.discard(Campaign)
+                self._in_flight.discard(Campaign)
                 self._campaign_after = max(self._campaign_after, event.revision)
                 self._retry_at_s = now_s + RETRY_S
             case DeathProved():
                 self._dead = {event.create_revision: event.reason}
             case Revoked():
-                self._busy.discard(Revoke)
+                self._in_flight.discard(Revoke)
                 self._revoke_at_s = now_s + RETRY_S
             case EpochSeen():
-                self._see_epoch(event.epoch, effects)
+                self._note_epoch(event.epoch, effects)
             case TermEnded():
                 if self._role is Role.ENDING:
                     self._role = Role.FOLLOWING
@@ -412,21 +412,21 @@ class ElectionMachine:
             case _:
                 assert_never(event)
 
-    def _see_position(self, position: Epoch, effects: list[Effect]) -> None:
-        """Note how far the store is, and for good if it went back."""
+    def _note_position(self, position: Epoch, effects: list[Effect]) -> None:
+        """Record the store's position, and mark it permanently if it went back."""
         if position < self._position and self._position.create_revision != RESTORED:
             self._position = Epoch(self._position.generation, RESTORED)
             effects.append(Remember(self._highest))
         self._position = max(self._position, position)
 
-    def _see_epoch(self, epoch: Epoch, effects: list[Effect]) -> None:
+    def _note_epoch(self, epoch: Epoch, effects: list[Effect]) -> None:
         if epoch > self._highest:
             self._highest = epoch
             effects.append(Remember(epoch))
 
-    def _hold(self, event: LeaseGranted | LeaseRenewed) -> None:
-        """Note until when the lease is certainly valid. A late answer never shortens that."""
-        self._busy.discard(Grant if isinstance(event, LeaseGranted) else Renew)
+    def _extend_lease(self, event: LeaseGranted | LeaseRenewed) -> None:
+        """Record until when the lease is certainly valid. A late response never shortens that."""
+        self._in_flight.discard(Grant if isinstance(event, LeaseGranted) else Renew)
         until_s = event.sent_at_s + event.ttl_s
         held = self._lease
         if isinstance(event, LeaseRenewed):
@@ -443,7 +443,7 @@ class ElectionMachine:
             return
         self._role = Role.LEADING
         self._epoch = epoch
-        self._see_epoch(epoch, effects)
+        self._note_epoch(epoch, effects)
         effects.append(StartTerm(epoch))
 
     def _check_term(self, now_s: float, effects: list[Effect]) -> None:
@@ -504,7 +504,7 @@ class ElectionMachine:
                     self._check_lease(now_s, effects)  # another one is wanted at once
             return
         self._dead.clear()
-        complaint = self._why_not(seen)
+        complaint = self._ineligibility_reason(seen)
         if complaint != self._complaint:
             self._complaint = complaint
             effects.append(Complain(complaint))
@@ -512,7 +512,7 @@ class ElectionMachine:
             self._ask(Campaign(lease.lease, seen.generation), effects)
 
     def _is_unnoticed_win(self, leader: Leader) -> bool:
-        """Return whether the key is ours although the answer to the campaign was lost.
+        """Return whether the key is ours although the campaign's response was lost.
 
         A key below an epoch that was seen in the meantime does not count.
         """
@@ -527,7 +527,7 @@ class ElectionMachine:
             return None
         reason = self._dead.get(leader.create_revision, "")
         if leader.record.scheduler_id == self._parameters.scheduler_id:
-            if Campaign in self._busy or self._is_unnoticed_win(leader):
+            if Campaign in self._in_flight or self._is_unnoticed_win(leader):
                 return None
             reason = "it is an earlier term or life of this scheduler"
         return Revoke(LeaseId(leader.record.lease), reason) if reason else None
@@ -540,33 +540,33 @@ class ElectionMachine:
             and self._role is Role.FOLLOWING
             and not self._is_stopping
             and seen.revision >= self._campaign_after
-            and not self._why_not(seen)
+            and not self._ineligibility_reason(seen)
         )
 
-    def _why_not(self, seen: StoreSeen) -> str:
+    def _ineligibility_reason(self, seen: StoreSeen) -> str:
         """Return why this scheduler may not lead with the present store, or "".
 
         The epoch that it would lead with is above (generation, revision of the store).
         """
-        met = max(self._highest, self._position)
-        if met <= Epoch(seen.generation, seen.revision):
+        peak = max(self._highest, self._position)
+        if peak <= Epoch(seen.generation, seen.revision):
             return ""
-        if met.create_revision == RESTORED:
+        if peak.create_revision == RESTORED:
             return (
-                f"the store of generation {met.generation} went back to an earlier revision: it "
+                f"the store of generation {peak.generation} went back to an earlier revision: it "
                 "was restored from a backup, or is another one"
             )
-        # Without the store's revision, which grows with each write: it is told once.
+        # Omit the store's revision, which grows with each write, so that this is logged only once.
         return (
-            f"generation {met.generation}, revision {met.create_revision} was seen before, which "
+            f"generation {peak.generation}, revision {peak.create_revision} was seen before, which "
             f"this store of generation {seen.generation} has not reached: it was restored from a "
             "backup, or is another one"
         )
 
     def _ask(self, effect: Effect, effects: list[Effect]) -> None:
-        """Request an operation on the store, unless one of its kind is on its way."""
-        if type(effect) not in self._busy:
-            self._busy.add(type(effect))
+        """Request a store operation, unless one of its kind is in flight."""
+        if type(effect) not in self._in_flight:
+            self._in_flight.add(type(effect))
             effects.append(effect)
 
 

@@ -1,4 +1,4 @@
-"""Runs the election: connects the state machine of `core` with store, mirror and clock.
+"""Runs leader election by connecting the state machine in `core` to etcd and the clock.
 
 `run(lead)` campaigns until it is cancelled, and calls `lead(term)` for every term that is won. That
 call is cancelled when the term ends, and the next term waits for its end. When `run` is cancelled
@@ -68,10 +68,10 @@ from dray.scheduler.store.mirror import Mirror
 __all__ = ["Candidate", "Election", "Lead", "LeaderTerm"]
 
 EVENTS_MAX: Final = (
-    1_000  # unhandled events; reports of others beyond it are dropped, and come again
+    1_000  # unhandled events; further external reports are dropped, and repeated later
 )
 POSITION_EVERY_S: Final = 30.0  # how often the last seen revision of the store is saved
-GIVE_BACK_S: Final = 1.5  # limit for revoking the lease at the end; it expires otherwise
+GIVE_BACK_S: Final = 1.5  # for revoking the lease at shutdown; it expires otherwise
 RESTORE_HINT: Final = (
     "if etcd was restored from a backup, run `dray init --restored --etcd URL` once; else name the "
     "right etcd"
@@ -134,19 +134,19 @@ class Election:
 
         Args:
             candidate: This scheduler.
-            store: A client of its own, with time limits well below the lease's.
-            mirror: Copy of the store.
-            memory: Saves the highest epoch for after a restart.
-            ttl_s: How long the lease lasts without renewal.
-            clock: Its clocks; the monotonic one is the event loop's.
-            log: Gets a line for every change.
+            store: A dedicated client, with timeouts well below the lease TTL.
+            mirror: The in-memory copy of the store.
+            memory: Persists the highest epoch across restarts.
+            ttl_s: The lease TTL.
+            clock: The clocks; the monotonic one must be the event loop's.
+            log: Logs every change.
             keeper: Renews the lease while the event loop is blocked, or None.
         """
         self._keeper = keeper
         self._candidate = candidate
         self._store = store
         self._mirror = mirror
-        self._memory = memory
+        self._state_file = memory
         self._clock = clock
         self._log = log
         self._parameters = Parameters(candidate.scheduler_id, ttl_s)
@@ -157,7 +157,7 @@ class Election:
 
     @property
     def is_leading(self) -> bool:
-        """Whether a term is led now."""
+        """Whether this scheduler leads now."""
         return self._machine.role is Role.LEADING
 
     @property
@@ -167,13 +167,13 @@ class Election:
 
     def prove_death(self, create_revision: StoreRevision, reason: str) -> None:
         """Report that the leader whose key has this create revision is dead, with the proof."""
-        self._offer(DeathProved(create_revision, reason))
+        self._enqueue(DeathProved(create_revision, reason))
 
     def note_epoch(self, epoch: Epoch) -> None:
-        """Report that somebody has seen a leader of this epoch."""
-        self._offer(EpochSeen(epoch))
+        """Report that a node has seen a leader of this epoch."""
+        self._enqueue(EpochSeen(epoch))
 
-    def _offer(self, event: Event) -> None:
+    def _enqueue(self, event: Event) -> None:
         if self._events.qsize() < EVENTS_MAX:
             self._events.put_nowait(event)
 
@@ -191,28 +191,28 @@ class Election:
         try:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._watch(), name="election watches")
-                group.create_task(self._note_position(), name="election remembers")
+                group.create_task(self._save_position_periodically(), name="election remembers")
                 await self._drive(group, lead)
         except BaseExceptionGroup as errors:
             raise errors.exceptions[0] from None
         finally:
-            await self._give_back()
+            await self._resign()
 
     def _new_machine(self) -> ElectionMachine:
-        memory = self._memory
+        memory = self._state_file
         return ElectionMachine(self._parameters, highest=memory.highest, position=memory.position)
 
     async def _drive(self, group: asyncio.TaskGroup, lead: Lead) -> None:
         event: Event = Tick()
         while True:
             # After the loop was blocked, the machine must know of the keeper's renewals first.
-            for each in (self._kept(), event):
-                if each is not None:
-                    for effect in self._machine.handle(each, self._clock.monotonic_s()):
-                        await self._carry_out(effect, group, lead)
+            for next_event in (self._take_keeper_renewal(), event):
+                if next_event is not None:
+                    for effect in self._machine.handle(next_event, self._clock.monotonic_s()):
+                        await self._perform(effect, group, lead)
             event = await self._next_event()
 
-    def _kept(self) -> LeaseRenewed | None:
+    def _take_keeper_renewal(self) -> LeaseRenewed | None:
         """Return the keeper's last renewal, if there is a new one."""
         if self._keeper is None:
             return None
@@ -229,7 +229,7 @@ class Election:
         except TimeoutError:
             return Tick()
 
-    async def _carry_out(self, effect: Effect, group: asyncio.TaskGroup, lead: Lead) -> None:
+    async def _perform(self, effect: Effect, group: asyncio.TaskGroup, lead: Lead) -> None:
         match effect:
             case Grant(ttl_s):
                 group.create_task(self._grant(ttl_s), name="grant lease")
@@ -240,18 +240,18 @@ class Election:
             case Revoke(lease, reason):
                 group.create_task(self._revoke(lease, reason), name="revoke lease")
             case StartTerm(epoch):
-                self._log.info("leading", epoch=_shown(epoch))
+                self._log.info("leading", epoch=_format_epoch(epoch))
                 self._leading = group.create_task(self._lead(lead, epoch), name="lead")
                 # A callback, since a task that is cancelled before its first step runs no code.
-                self._leading.add_done_callback(self._note_end)
+                self._leading.add_done_callback(self._on_lead_done)
             case EndTerm(reason):
                 self._log.warning("no longer leading", reason=reason)
                 if self._leading is not None:
                     self._leading.cancel()
             case Remember(epoch):
-                await self._remember(epoch)
+                await self._persist_state(epoch)
             case Complain(message):
-                self._complain(message)
+                self._log_eligibility(message)
             case _:
                 assert_never(effect)
 
@@ -267,11 +267,11 @@ class Election:
         await lead(term)
         assert machine.role is Role.ENDING, "the work of a leader ended before its term"
 
-    def _note_end(self, _: asyncio.Task[None]) -> None:
+    def _on_lead_done(self, _: asyncio.Task[None]) -> None:
         if self._machine.role is Role.ENDING:  # otherwise it failed, which ends `run`
             self._events.put_nowait(TermEnded())
 
-    def _complain(self, message: str) -> None:
+    def _log_eligibility(self, message: str) -> None:
         self._complaint = message
         if message:
             self._log.error("this scheduler may not lead", reason=message, hint=RESTORE_HINT)
@@ -288,16 +288,16 @@ class Election:
                 StoreSeen(snapshot.leader, snapshot.cluster.generation, revision)
             )
 
-    async def _note_position(self) -> None:
+    async def _save_position_periodically(self) -> None:
         """Save the last seen revision of the store regularly."""
         while True:
             await self._clock.sleep(POSITION_EVERY_S)
-            await self._remember()
+            await self._persist_state()
 
-    async def _remember(self, epoch: Epoch = NO_EPOCH) -> None:
+    async def _persist_state(self, epoch: Epoch = NO_EPOCH) -> None:
         """Save the highest epoch and revision; a disk error is no reason to stop leading."""
         try:
-            await self._memory.remember(epoch, self._machine.position)
+            await self._state_file.remember(epoch, self._machine.position)
         except DrayError as error:
             self._log.error(
                 "election state not saved", error=str(error), error_code=error.code.name
@@ -306,7 +306,7 @@ class Election:
     # --- operations on the store; each ends with an event ---
 
     async def _grant(self, ttl_s: int) -> None:
-        """Get a lease, and attach this scheduler's announcement to it."""
+        """Get a lease, and attach this scheduler's record to it."""
         sent_at_s = self._clock.monotonic_s()
         try:
             lease = await self._store.grant_lease(ttl_s)
@@ -344,11 +344,11 @@ class Election:
             self._events.put_nowait(LeaseRenewed(lease, ttl_s, sent_at_s))
 
     async def _campaign(self, lease: LeaseId, generation: int) -> None:
-        """Create the leader key, if there is none and the cluster's record is the mirror's."""
+        """Create the leader key, if there is none and the mirror's cluster record is current."""
         event: Event = NotWon(StoreRevision(0))
         before = self._mirror.revision
         try:
-            outcome = await self._store.commit(self._claim(lease, generation))
+            outcome = await self._store.commit(self._campaign_txn(lease, generation))
         except LeaseLost:
             self._events.put_nowait(LeaseEnded(lease))
         except DrayError as error:
@@ -362,7 +362,7 @@ class Election:
             self._mirror.saw_revision(outcome.revision, before)
         self._events.put_nowait(event)
 
-    def _claim(self, lease: LeaseId, generation: int) -> Txn:
+    def _campaign_txn(self, lease: LeaseId, generation: int) -> Txn:
         """Return the transaction that makes this scheduler the leader."""
         snapshot = self._mirror.snapshot
         me = self._candidate
@@ -390,8 +390,8 @@ class Election:
             self._log.warning("lease not revoked", error=str(error), error_code=error.code.name)
         self._events.put_nowait(Revoked())
 
-    async def _give_back(self) -> None:
-        """Revoke the lease, and with it the leader key and the announcement."""
+    async def _resign(self) -> None:
+        """Revoke the lease, which deletes the leader key and this scheduler's record."""
         if self._keeper is not None:
             self._keeper.drop()
         now_s = self._clock.monotonic_s()
@@ -405,8 +405,8 @@ class Election:
                 except (DrayError, TimeoutError) as error:
                     self._log.warning("lease not revoked", error=str(error))
         self._leading = None
-        await self._remember()
+        await self._persist_state()
 
 
-def _shown(epoch: Epoch) -> str:
+def _format_epoch(epoch: Epoch) -> str:
     return f"{epoch.generation}/{epoch.create_revision}"

@@ -1,12 +1,12 @@
-"""Renews the lease from a thread of its own while the scheduler's event loop is blocked.
+"""Renews the election lease from a separate thread while the event loop is blocked.
 
-The election renews the lease every third of its time, from the event loop that also answers nodes
-and users. When that loop is blocked, by a very large answer or a run of the garbage collector, this
-thread notices that no renewal has come, and makes it. It has its own event loop and store client,
-and shares only the interpreter's lock with the scheduler.
+The election renews the lease every third of its TTL, from the event loop that also serves nodes and
+users. When a very large response or a garbage collection blocks that loop, this thread notices the
+missed renewal and sends it. The thread has its own event loop and store client, and shares only the
+GIL with the scheduler.
 
-A scheduler that hangs must not lead forever: after `HANGING_S` without a heartbeat of the election
-the lease is left to expire.
+A hung scheduler must not lead forever: after `HANGING_S` without a heartbeat from the election, the
+lease is left to expire.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from dray.scheduler.store.interface import LeaseId, LeaseLost
 __all__ = ["HANGING_S", "LeaseKeeper", "Renewer"]
 
 HANGING_S: Final = 20.0  # without a heartbeat; far longer than the event loop is ever blocked
-LATE_SHARE: Final = 0.4  # of the lease's time; a healthy election has renewed it by then
-LOOKS_PER_TTL: Final = 20  # while it may be late, or there is none
+LATE_SHARE: Final = 0.4  # a healthy election has renewed the lease by then
+LOOKS_PER_TTL: Final = 20  # while the lease may be late, or there is none
 
 
 class Renewer(Protocol):
@@ -45,7 +45,7 @@ class Renewer(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class _Held:
+class _HeldLease:
     """The lease, and when its last renewal was sent, on the monotonic clock."""
 
     lease: LeaseId
@@ -73,22 +73,22 @@ class LeaseKeeper:
         self._ttl_s = ttl_s
         self._clock = clock
         self._log = log
-        self._held: _Held | None = None
+        self._held: _HeldLease | None = None
         self._renewed: LeaseRenewed | None = None
         self._heartbeat_at_s = 0.0
-        self._ending: Future[None] = Future()
+        self._stop_requested: Future[None] = Future()
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[LeaseKeeper]:
         """Keep the lease until the block ends."""
         thread = threading.Thread(
-            target=lambda: asyncio.run(self._keep()), name="lease", daemon=True
+            target=lambda: asyncio.run(self._run_loop()), name="lease", daemon=True
         )
         thread.start()
         try:
             yield self
         finally:
-            self._ending.set_result(None)
+            self._stop_requested.set_result(None)
             await asyncio.to_thread(thread.join)
 
     # ---- for the election, in its thread
@@ -99,7 +99,7 @@ class LeaseKeeper:
 
     def hold(self, lease: LeaseId, sent_at_s: float) -> None:
         """Note that a lease was granted or renewed, by a request sent at that time."""
-        self._held = _Held(lease, sent_at_s)
+        self._held = _HeldLease(lease, sent_at_s)
 
     def drop(self) -> None:
         """Forget the lease: it has ended."""
@@ -112,12 +112,12 @@ class LeaseKeeper:
 
     # ---- in its own thread
 
-    async def _keep(self) -> None:
-        ending = asyncio.wrap_future(self._ending)
+    async def _run_loop(self) -> None:
+        ending = asyncio.wrap_future(self._stop_requested)
         renewer: Renewer | None = None  # until it is needed: gRPC wakes every loop that has one
         try:
             while not ending.done():
-                pausing = asyncio.ensure_future(self._clock.sleep(self._pause_s()))
+                pausing = asyncio.ensure_future(self._clock.sleep(self._next_poll_delay_s()))
                 await asyncio.wait({pausing, ending}, return_when=asyncio.FIRST_COMPLETED)
                 pausing.cancel()
                 held, now_s = self._held, self._clock.monotonic_s()
@@ -129,15 +129,15 @@ class LeaseKeeper:
             if renewer is not None:
                 await renewer.close()
 
-    def _pause_s(self) -> float:
+    def _next_poll_delay_s(self) -> float:
         """Return the time until the lease that is held now is late, if nobody renews it."""
-        often_s, held = self._ttl_s / LOOKS_PER_TTL, self._held
+        interval_s, held = self._ttl_s / LOOKS_PER_TTL, self._held
         if held is None:
-            return often_s
+            return interval_s
         late_at_s = held.sent_at_s + self._ttl_s * LATE_SHARE
-        return often_s + max(0.0, late_at_s - self._clock.monotonic_s())
+        return interval_s + max(0.0, late_at_s - self._clock.monotonic_s())
 
-    async def _renew(self, renewer: Renewer, held: _Held, now_s: float) -> None:
+    async def _renew(self, renewer: Renewer, held: _HeldLease, now_s: float) -> None:
         try:
             ttl_s = await renewer.renew_lease(held.lease)
         except LeaseLost:
@@ -145,10 +145,10 @@ class LeaseKeeper:
                 self._held = None
             return
         except DrayError:
-            return  # tried again at the next look
+            return  # the next poll retries
         self._renewed = LeaseRenewed(held.lease, ttl_s, now_s)
         if self._held is held:  # otherwise the election has a newer one, or dropped it
-            self._held = _Held(held.lease, now_s)
+            self._held = _HeldLease(held.lease, now_s)
         self._log.info(
             "lease renewed late",
             reason="the event loop was blocked, or etcd was slow",

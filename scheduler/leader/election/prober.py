@@ -52,7 +52,7 @@ async def watch_leader(
                 _probe(leader, prove_death, clock), name="watch the leader"
             )
             try:
-                snapshot = await _other_leader(mirror, leader, snapshot.revision)
+                snapshot = await _wait_for_leader_change(mirror, leader, snapshot.revision)
             finally:
                 probing.cancel()
                 await asyncio.wait({probing})
@@ -60,7 +60,9 @@ async def watch_leader(
             snapshot = await mirror.wait_changed(snapshot.revision)
 
 
-async def _other_leader(mirror: Mirror, leader: Leader, revision: StoreRevision) -> Snapshot:
+async def _wait_for_leader_change(
+    mirror: Mirror, leader: Leader, revision: StoreRevision
+) -> Snapshot:
     """Wait until the mirror names another leader, or none."""
     while True:
         snapshot = await mirror.wait_changed(revision)
@@ -82,14 +84,14 @@ async def _probe(
 async def _is_dead(address: str, clock: Clock) -> bool:
     """Stay connected as long as possible; return whether the address then refuses connections."""
     try:
-        where = parse_host_port(address)
+        endpoint = parse_host_port(address)
     except InvalidRequest:
         await clock.sleep(UNPROVED_PAUSE_S)
         return False
     refusals = 0
     while refusals < REFUSALS_MIN:
         try:
-            await _stay_connected(where)
+            await _stay_connected(endpoint)
         except ConnectionRefusedError:
             refusals += 1
         except (OSError, TimeoutError):
@@ -103,10 +105,10 @@ async def _is_dead(address: str, clock: Clock) -> bool:
     return True
 
 
-async def _stay_connected(where: HostPort) -> None:
+async def _stay_connected(endpoint: HostPort) -> None:
     """Connect, and return when the other side has ended the connection."""
     async with asyncio.timeout(CONNECT_S):
-        reader, writer = await asyncio.open_connection(where.host, where.port)
+        reader, writer = await asyncio.open_connection(endpoint.host, endpoint.port)
     try:
         with contextlib.suppress(ConnectionError):
             while await reader.read(_READ_BYTES):

@@ -1,7 +1,8 @@
-"""Keeps a scheduler's id, and the highest epoch and store revision that it has seen, over restarts.
+"""Persists a scheduler's id, and the highest epoch and store revision that it has seen.
 
-They are in one file of its data folder. The folder is locked while the scheduler runs: two
-processes with one id would take each other for an earlier life, and never stop electing.
+They are kept in one file in the data directory. The directory is locked while the scheduler runs:
+two processes with one id would each take the other for a dead predecessor, and elections would
+never end.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ from dray.names import IdFactory, SchedulerId, is_id
 
 __all__ = ["StateFile"]
 
-_FILE: Final = "scheduler.json"
-_LOCK: Final = "lock"
+_STATE_FILE_NAME: Final = "scheduler.json"
+_LOCK_FILE_NAME: Final = "lock"
 _FILE_BYTES_MAX: Final = 65_536
 
 
@@ -38,28 +39,28 @@ class StateFile:
     ) -> None:
         """Hold the content of the file; use `open`."""
         self.scheduler_id: Final = scheduler_id
-        self._folder = folder
+        self._directory = folder
         self._highest = highest
         self._position = position
         self._lock = lock
 
     @classmethod
     def open(cls, folder: Path, ids: IdFactory) -> StateFile:
-        """Lock the folder and read the file. Blocks on the disk: call it at the start.
+        """Lock the directory and read the file. Does blocking disk I/O: call it at startup.
 
         Args:
-            folder: The data folder; made if it is missing.
-            ids: Makes the id at the first start.
+            folder: The data directory; created if it is missing.
+            ids: Generates the id at the first start.
 
         Raises:
-            FailedPrecondition: The folder cannot be used, or another scheduler uses it.
+            FailedPrecondition: The directory cannot be used, or another scheduler uses it.
         """
         with contextlib.ExitStack() as undo:
             try:
                 folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-                lock = undo.enter_context((folder / _LOCK).open("ab"))
+                lock = undo.enter_context((folder / _LOCK_FILE_NAME).open("ab"))
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                content = _read(folder / _FILE)
+                content = _read(folder / _STATE_FILE_NAME)
             except BlockingIOError as error:
                 raise FailedPrecondition(
                     f"another scheduler uses the folder {folder}", hint="give each its own --data"
@@ -70,12 +71,12 @@ class StateFile:
                     hint="name another with --data",
                 ) from error
             if content is None:
-                memory = cls(folder, SchedulerId(ids.new()), NO_EPOCH, NO_EPOCH, lock)
-                memory._write()
+                state_file = cls(folder, SchedulerId(ids.new()), NO_EPOCH, NO_EPOCH, lock)
+                state_file._write()
             else:
-                memory = cls(folder, *_parsed(content, folder / _FILE), lock)
+                state_file = cls(folder, *_parse(content, folder / _STATE_FILE_NAME), lock)
             undo.pop_all()
-            return memory
+            return state_file
 
     @property
     def highest(self) -> Epoch:
@@ -88,7 +89,7 @@ class StateFile:
         return self._position
 
     async def remember(self, epoch: Epoch = NO_EPOCH, position: Epoch = NO_EPOCH) -> None:
-        """Save what is higher than the saved values; it is on the disk when this returns.
+        """Save the values that exceed the saved ones; they are on disk when this returns.
 
         Args:
             epoch: An epoch that was seen.
@@ -103,7 +104,7 @@ class StateFile:
             await asyncio.to_thread(self._write)
 
     def close(self) -> None:
-        """Unlock the folder."""
+        """Unlock the directory."""
         self._lock.close()
 
     def _write(self) -> None:
@@ -113,7 +114,7 @@ class StateFile:
             "epoch": [self._highest.generation, self._highest.create_revision],
             "store": [self._position.generation, self._position.create_revision],
         }
-        path = self._folder / _FILE
+        path = self._directory / _STATE_FILE_NAME
         temporary = path.with_suffix(".new")
         try:
             with temporary.open("w", encoding="ascii") as file:
@@ -133,7 +134,7 @@ def _read(path: Path) -> bytes | None:
         return None
 
 
-def _parsed(content: bytes, path: Path) -> tuple[SchedulerId, Epoch, Epoch]:
+def _parse(content: bytes, path: Path) -> tuple[SchedulerId, Epoch, Epoch]:
     try:
         state = json.loads(content)
         scheduler_id = state["scheduler_id"]

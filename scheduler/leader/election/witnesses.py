@@ -1,9 +1,9 @@
-"""Concludes from nodes' reports that the host of the last leader is down.
+"""Concludes from nodes' probe reports that the leader's host is down, to speed up failover.
 
-A node's Hello says what its own probes found about the host of the last leader that it knew. A host
-whose kernel refuses connections proves only that its node daemon is gone. One that is silent to as
-many nodes as it takes for a node (`SILENT_NEEDED`), at about the same time, is down, and the
-scheduler on it. A wrong proof costs an election.
+A node's Hello carries the result of its probes of the last leader's host. A refused connection
+proves only that the node daemon there is gone. If as many nodes as a down verdict needs
+(`SILENT_NEEDED`) get no response at about the same time, the host is down, and its scheduler with
+it. A wrong conclusion costs an election.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from dray.scheduler.store.mirror import Mirror
 __all__ = ["WITNESSES_MIN", "LeaderWitnesses"]
 
 WITNESSES_MIN: Final = 2  # a single one may be cut off itself
-TOGETHER_S: Final = 10.0  # findings within this time count together; nodes repeat theirs sooner
+TOGETHER_S: Final = 10.0  # reports in this window count together; nodes repeat theirs sooner
 
 
 class LeaderWitnesses:
-    """Collects what nodes found about the leader's host, and informs the election."""
+    """Collects nodes' probe results for the leader's host, and informs the election."""
 
     def __init__(self, election: Election, mirror: Mirror, clock: Clock) -> None:
         """Start without a witness.
@@ -38,10 +38,10 @@ class LeaderWitnesses:
         self._mirror = mirror
         self._clock = clock
         self._epoch = NO_EPOCH
-        self._silent_to: dict[NodeId, float] = {}  # and when each said so
+        self._silent_to: dict[NodeId, float] = {}  # time of each node's report
 
     def note(self, evidence: WitnessEvidence, epoch: Epoch) -> None:
-        """Take what a node found about the host of the leader of an epoch."""
+        """Record a node's probe result for the host of the leader of an epoch."""
         self._election.note_epoch(epoch)
         leader = self._mirror.snapshot.leader if self._mirror.revision else None
         if leader is None or self._election.is_leading:
@@ -56,13 +56,13 @@ class LeaderWitnesses:
         if evidence.reach is ReachKind.SILENT and not evidence.cut_off:
             self._silent_to[evidence.reporter] = now_s
         count = sum(now_s - at_s < TOGETHER_S for at_s in self._silent_to.values())
-        if count >= self._needed():
+        if count >= self._witnesses_needed():
             reason = f"its host is silent to {count} nodes"
             self._election.prove_death(StoreRevision(epoch.create_revision), reason)
 
-    def _needed(self) -> int:
+    def _witnesses_needed(self) -> int:
         """Return how many nodes have to agree: fewer where there are not so many others."""
         snapshot = self._mirror.snapshot
-        down = sum(each.down_since_unix_s > 0 for each in snapshot.node_verdicts.values())
+        down = sum(verdict.down_since_unix_s > 0 for verdict in snapshot.node_verdicts.values())
         others = len(snapshot.nodes) - down - 1  # without the leader's host
         return max(WITNESSES_MIN, min(SILENT_NEEDED, others))

@@ -1,1 +1,1 @@
-"""What nodes report and are told, and what follows from it, as values."""
+"""Pure logic of the leader's node protocol: admission, sessions, reports and node conditions."""

@@ -1,13 +1,13 @@
-"""Decides whether a node may connect, and finds or makes its entry in the registry. Pure.
+"""Decides whether a node may connect, and finds or creates its node record. Pure.
 
-`foreign` and `refusal` check what a Hello claims; `registration` finds the node's entry, or makes
-the transaction that registers it: its id, its name and a free subnet, each created only if absent,
-so that two schedulers never give one away twice. After a conflict the caller tries again with a
-newer snapshot.
+`foreign` and `refusal` validate the node's Hello. `registration` finds its record, or builds the
+transaction that registers it. The id, the name and a free subnet are each created only if absent,
+so that two schedulers never allocate the same one. After a conflict the caller retries with a newer
+snapshot.
 
-A cluster that issues certificates registers machines when they join with a token (`new_entry`), and
-lets nobody else in: whoever is not in the registry is out, with however good a certificate. Only
-its first machine, which founded it, registers with its Hello as in other clusters.
+A cluster with a CA registers nodes when they join with a token (`new_entry`), and rejects any
+unregistered node even if its certificate is valid. Only the node that bootstrapped the cluster
+registers through its Hello, as in clusters without a CA.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
 
 __all__ = ["Registration", "foreign", "new_entry", "refusal", "registration"]
 
-_RETRY_S: Final = 30.0  # pause of a node that waits for an operator
-_JOINED_S: Final = 5.0  # pause of one that has just joined, which this scheduler may not know yet
+_OPERATOR_RETRY_S: Final = 30.0  # retry delay of a node that waits for an operator
+_JOIN_RETRY_S: Final = 5.0  # retry delay after a join that this scheduler may not have seen yet
 _ABSENT: Final = StoreRevision(0)
 
 
@@ -57,9 +57,9 @@ class Registration:
 
 
 def foreign(hello: Hello, cluster_id: str, cluster: ClusterRecord) -> Refused | None:
-    """Return the refusal of a node that names another cluster than this; None: it does not.
+    """Return a refusal if the node belongs to another cluster, else None.
 
-    Checked before anything that the node says is believed: epochs of two clusters do not compare.
+    This is checked first, because epochs of different clusters are not comparable.
     """
     if cluster_id in ("", cluster.cluster_id):
         return None
@@ -88,19 +88,19 @@ def refusal(hello: Hello, cluster: ClusterRecord, epoch: Epoch, version: str) ->
             "of this scheduler: another one leads, or the store was restored from a backup",
             retry_after_s=1.0,
         )
-    if _version(hello.node.version) < _version(cluster.min_version):
+    if _parse_version(hello.node.version) < _parse_version(cluster.min_version):
         return Refused(
             RefusedReason.TOO_OLD,
             f"{name} has dray {hello.node.version}, the cluster needs {cluster.min_version}: "
             "upgrade the node",
-            _RETRY_S,
+            _OPERATOR_RETRY_S,
         )
-    if _version(version) < _version(hello.min_version):
+    if _parse_version(version) < _parse_version(hello.min_version):
         return Refused(
             RefusedReason.LEADER_TOO_OLD,
             f"the leader has dray {version}, {name} needs {hello.min_version}: "
             "upgrade the schedulers",
-            _RETRY_S,
+            _OPERATOR_RETRY_S,
         )
     return None
 
@@ -114,19 +114,19 @@ def registration(
     has_authority: bool = False,
     was_removed: bool = False,
 ) -> Registration | Refused:
-    """Return a node's entry in the registry, or a new one if the node asks to be registered.
+    """Return a node's record, or a new one if the node asks to be registered.
 
-    Labels of its command line that the entry has no value for are added.
+    Labels from the node's command line are added if the record has no value for them.
 
     Args:
         hello: The node's Hello, which `refusal` has accepted.
-        snapshot: The store.
+        snapshot: The stored cluster state.
         now_unix_s: Wall clock.
-        taken: Positions of subnets that other nodes are about to get. Without them nodes that join
-            at the same time would all try the first free one, and all but one would try again.
-        has_authority: The cluster issues the certificates of its machines.
-        was_removed: Its removal is on record. Otherwise a node of an earlier generation may only be
-            missing from a restored backup.
+        taken: Subnet numbers reserved by registrations in progress. Without them, nodes that join
+            at once would all try the first free subnet, and all but one would retry.
+        has_authority: The cluster has a CA.
+        was_removed: The node's removal is on record. Otherwise a node of an earlier generation may
+            just be missing from a restored backup.
     """
     info = hello.node
     record = snapshot.nodes.get(info.node_id)
@@ -138,29 +138,29 @@ def registration(
         compare = Compare(key, CompareField.MOD_REVISION, snapshot.mod_revisions[key])
         renewed = replace(record, labels=labels, by="")
         return Registration(renewed, Txn((compare,), (Put(key, encode(renewed)),)))
-    again = (
+    remedy = (
         "`dray join ADDRESS --token …` makes it" if has_authority else "empty its data folder for"
     )
     if not hello.is_new and (was_removed or hello.generation == snapshot.cluster.generation):
         return Refused(
             RefusedReason.REMOVED,
             f"{info.name} ({info.node_id}) was removed from this cluster, and stops what it "
-            f"runs; {again} a new node",
-            _RETRY_S,
+            f"runs; {remedy} a new node",
+            _OPERATOR_RETRY_S,
         )
     if not hello.is_new:  # the store is older than the node, which may run the only copy
         return Refused(
             RefusedReason.NOT_REGISTERED,
             f"{info.name} ({info.node_id}) is not registered in this cluster, whose store was "
             "restored or is another one; empty its data folder to join as a new node",
-            _RETRY_S,
+            _OPERATOR_RETRY_S,
         )
     if has_authority and snapshot.nodes:
         return Refused(
             RefusedReason.NOT_REGISTERED,
             f"{info.name} ({info.node_id}) has not joined this cluster, or was removed from it: "
             "`dray join ADDRESS --token …`",
-            _JOINED_S,
+            _JOIN_RETRY_S,
         )
     return new_entry(snapshot, info.node_id, info.name, now_unix_s, labels=info.labels, taken=taken)
 
@@ -174,19 +174,19 @@ def new_entry(
     labels: StringMap = (),
     taken: Collection[int] = frozenset(),
 ) -> Registration | Refused:
-    """Return the entry of a node that has none, with a free subnet."""
+    """Build the record and transaction that register a new node with a free subnet."""
     cluster = snapshot.cluster
     try:
         check_label(name, "node")
     except InvalidRequest as error:
-        return Refused(RefusedReason.PROTOCOL, str(error), _RETRY_S)
+        return Refused(RefusedReason.PROTOCOL, str(error), _OPERATOR_RETRY_S)
     owner = snapshot.node_names.get(name)
     if owner is not None:
         return Refused(
             RefusedReason.NAME_TAKEN,
             f"the name {name} belongs to node {owner}: choose another --name, or remove that "
             "node first",
-            _RETRY_S,
+            _OPERATOR_RETRY_S,
         )
     numbers = range(subnet_count(cluster))
     free = next((n for n in numbers if n not in snapshot.subnets and n not in taken), None)
@@ -195,7 +195,7 @@ def new_entry(
         return Refused(
             RefusedReason.CLUSTER_FULL,
             f"the cluster has room for {limit} nodes: remove nodes that are gone for good",
-            _RETRY_S,
+            _OPERATOR_RETRY_S,
         )
     record = NodeRecord(
         node_id,
@@ -215,6 +215,6 @@ def new_entry(
     return Registration(record, Txn(compares, puts), free)
 
 
-def _version(text: str) -> tuple[int, ...]:
+def _parse_version(text: str) -> tuple[int, ...]:
     """Return the first three numbers of a version."""
     return tuple(int(part) for part in re.findall(r"\d+", text)[:3])

@@ -41,14 +41,14 @@ def assignment_push(snapshot: Snapshot, node_id: NodeId) -> AssignmentPush | Non
     if assignment is None:
         return None
     wanted = sorted({(task.slot.service_key, task.service_revision) for task in assignment.tasks})
-    found = (snapshot.service_revision(key, revision) for key, revision in wanted)
-    records = [record for record in found if record is not None]
-    specs = tuple(_as_now(snapshot, record).spec_entry for record in records)
-    whole = replace(assignment, specs=specs)
-    return AssignmentPush(whole, _projects(snapshot, assignment, records))
+    revisions = (snapshot.service_revision(key, revision) for key, revision in wanted)
+    records = [record for record in revisions if record is not None]
+    specs = tuple(_with_in_place_changes(snapshot, record).spec_entry for record in records)
+    with_specs = replace(assignment, specs=specs)
+    return AssignmentPush(with_specs, _all_project_parts(snapshot, assignment, records))
 
 
-def _as_now(snapshot: Snapshot, record: ServiceRecord) -> ServiceRecord:
+def _with_in_place_changes(snapshot: Snapshot, record: ServiceRecord) -> ServiceRecord:
     """Return the newest revision under this one's number, if both have the same tasks."""
     newest = snapshot.services.get(ServiceKey(record.project, record.spec.name))
     if newest is None or newest.revision == record.revision:
@@ -57,17 +57,17 @@ def _as_now(snapshot: Snapshot, record: ServiceRecord) -> ServiceRecord:
     return replace(newest, revision=record.revision) if is_same else record
 
 
-def _projects(
+def _all_project_parts(
     snapshot: Snapshot, assignment: Assignment, records: list[ServiceRecord]
 ) -> tuple[ProjectParts, ...]:
     names = sorted({task.slot.project for task in assignment.tasks})
     return tuple(
-        _parts(snapshot, assignment, name, [r for r in records if r.project == name])
+        _project_parts(snapshot, assignment, name, [r for r in records if r.project == name])
         for name in names
     )
 
 
-def _parts(
+def _project_parts(
     snapshot: Snapshot, assignment: Assignment, name: str, records: list[ServiceRecord]
 ) -> ProjectParts:
     # The newest revision counts: an address that it gave up may belong to another service by now.
@@ -80,38 +80,44 @@ def _parts(
     shares = tuple(
         TrafficShare(record.spec.name, record.revision, percent)
         for record in records
-        if (percent := _share(snapshot, record)) is not None
+        if (percent := _canary_share(snapshot, record)) is not None
     )
     project = snapshot.projects.get(name)
     if project is None:
         return ProjectParts(name, service_addresses=addresses, traffic_shares=shares)
-    networks = {each.network for record in records for each in record.spec.task.networks}
+    networks = {
+        attachment.network for record in records for attachment in record.spec.task.networks
+    }
     sources = _volume_sources(records)
-    volumes = tuple(each for each in project.spec.volumes if each.key in sources)
-    own = _volume_sources(each for each in records if each.spec.mode.kind in GLOBAL_KINDS)
+    volumes = tuple(spec for spec in project.spec.volumes if spec.key in sources)
+    global_sources = _volume_sources(
+        record for record in records if record.spec.mode.kind in GLOBAL_KINDS
+    )
     creatable: set[str] = set()
     for volume in volumes:
         if volume.external:
             continue
-        if volume.key in own or not is_local(volume) or reach(volume.name) is Reach.TASK:
+        if volume.key in global_sources or not is_local(volume) or reach(volume.name) is Reach.TASK:
             creatable.add(volume.name)
         else:
-            names = _names(volume, assignment, records)
+            names = _volume_names(volume, assignment, records)
             creatable |= {
-                each for each in names if _may_make(snapshot, name, volume, each, assignment)
+                volume_name
+                for volume_name in names
+                if _may_create_volume(snapshot, name, volume, volume_name, assignment)
             }
     return ProjectParts(
         name,
-        tuple(each for each in project.spec.networks if each.key in networks),
+        tuple(network for network in project.spec.networks if network.key in networks),
         volumes,
         tuple(sorted(creatable)),
-        _contents(project, records),
+        _content_refs(project, records),
         addresses,
         shares,
     )
 
 
-def _share(snapshot: Snapshot, record: ServiceRecord) -> int | None:
+def _canary_share(snapshot: Snapshot, record: ServiceRecord) -> int | None:
     """Return the share of the traffic of the new revision of a canary update; None: it has none."""
     rollout = snapshot.rollouts.get(ServiceKey(record.project, record.spec.name))
     if rollout is None or rollout.canary is None or rollout.canary.share is None:
@@ -132,10 +138,10 @@ def _volume_sources(records: Iterable[ServiceRecord]) -> set[str]:
     }
 
 
-def _names(
+def _volume_names(
     volume: VolumeSpec, assignment: Assignment, records: Iterable[ServiceRecord]
 ) -> set[str]:
-    """Return what a volume is called by the tasks of a node: a name may have their slot in it."""
+    """Return a volume's actual names for a node's tasks; the name may contain the slot number."""
     if not has_placeholders(volume.name):
         return {volume.name}
     specs = {
@@ -150,12 +156,12 @@ def _names(
     }
 
 
-def _may_make(
+def _may_create_volume(
     snapshot: Snapshot, project: str, volume: VolumeSpec, name: str, assignment: Assignment
 ) -> bool:
-    """Return whether a node may create a local volume: only where it is pinned to.
+    """Return whether a node may create a local volume.
 
-    Once, if there is data in it.
+    Only the node that it is pinned to may, and a volume that holds data is created only once.
     """
     pin = snapshot.volume_pins.get(VolumeKey(project, name))
     if pin is None or pin.node_id != assignment.node_id:
@@ -163,7 +169,9 @@ def _may_make(
     return not (pin.is_made and keeps_data(volume.driver, volume.driver_opts))
 
 
-def _contents(project: ProjectRecord, records: Iterable[ServiceRecord]) -> tuple[ContentRef, ...]:
+def _content_refs(
+    project: ProjectRecord, records: Iterable[ServiceRecord]
+) -> tuple[ContentRef, ...]:
     """Return the configs and secrets that tasks mount, and all credentials of registries."""
     used: set[tuple[ContentKind, str]] = set()
     for record in records:

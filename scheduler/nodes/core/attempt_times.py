@@ -1,9 +1,9 @@
-"""Converts the times that a node reports of an attempt to the leader's clock. Pure.
+"""Converts the timestamps in a node's task reports to the leader's clock. Pure.
 
-Machines' clocks differ, by an hour when one of them is wrong. So a node's times are read as ages:
-how long before the report was sent, by the clock that both times come from. The leader keeps its
-own time minus that age. The transmission makes an age too short by milliseconds, never too long. A
-time that was converted once is kept: correcting a node's clock changes nothing.
+Node clocks can be off by an hour. So each timestamp is read as an age, relative to the node's clock
+when it sent the report, and the leader keeps its own time minus that age. Network delay makes an
+age too short by milliseconds, never too long. A timestamp is converted only once, so correcting a
+node's clock changes nothing.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from dray.names import TaskId
 
 __all__ = ["by_own_clock", "shift_time", "shift_times"]
 
-_NOTHING: Final = AttemptReport(TaskId(""), 0, AttemptState.PENDING)
+_EMPTY_REPORT: Final = AttemptReport(TaskId(""), 0, AttemptState.PENDING)
 
 
 def by_own_clock(
@@ -33,7 +33,7 @@ def by_own_clock(
     """
     if not (said.since_unix_s or said.started_unix_s or said.next_attempt_unix_s):
         return said
-    kept = last if last is not None and last.attempt == said.attempt else _NOTHING
+    kept = last if last is not None and last.attempt == said.attempt else _EMPTY_REPORT
     kept_since, kept_due = (
         (kept.since_unix_s, kept.next_attempt_unix_s) if kept.state is said.state else (0.0, 0.0)
     )

@@ -1,19 +1,20 @@
-"""Judges a node's condition: the table in docs/concepts/architecture.md as one pure function.
+"""Failure detection: computes a node's condition from its stream and its peers' probes. Pure.
 
-`node_condition(stream, evidence, now_s)` tests the rows from the top; the first that matches wins.
-It uses three things: the node's own stream to the leader, what the nodes with a live stream (the
-*reporters*) found when they probed it, and since when the leader has been able to judge.
+`node_condition(stream, evidence, now_s)` implements the table in docs/concepts/architecture.md; the
+first matching row wins. Its inputs are the node's stream to the leader, the probe results
+(*findings*) of the nodes with a live stream (*reporters*), and how long the leader has been able to
+judge.
 
-Where the table leaves room for interpretation:
+Details that the table leaves open:
 
-- Findings about an earlier life of the node do not count, nor do those of nodes without a live
-  stream. A node does not report about itself.
+- Findings about an earlier incarnation of the node do not count, nor do those of nodes without a
+  live stream. A node does not report about itself.
 - *Isolated* needs enough witnesses for 10 s, and more of them than peers that reach the node: two
-  machines that are deaf themselves must not empty all others.
+  nodes that cannot receive must not cause all others to be evacuated.
 - A node without a stream in this term may have died before the term began, so the rows for a lost
   stream apply to it as well. The last row is only for nodes that no witness has ever heard from.
-- Many nodes that fall silent together are taken for a network fault first: the verdict waits.
-- Without enough evidence the answer is UNKNOWN, and nothing follows from it.
+- Many nodes that fall silent together suggest a network fault, so the verdict is delayed.
+- Without enough evidence the result is UNKNOWN, which triggers no action.
 """
 
 from __future__ import annotations
@@ -48,21 +49,21 @@ __all__ = [
 ]
 
 WITNESSES_NEEDED: Final = 2  # or all reporters, if there are fewer
-# The same for a node from which nothing comes back at all. All witnesses of a dead one find that at
-# about the same time. With a quarter of all packets lost, a living one of five is silent to two 34
-# times an hour, and to three not even once.
+# Witnesses needed for a node that does not respond at all. All witnesses of a dead node notice at
+# about the same time. With 25% packet loss in a five-node cluster, a live node looks silent to two
+# witnesses 34 times an hour, and never to three.
 SILENT_NEEDED: Final = 3
-# After a false alarm, the verdict waits so long for each of these that a small cluster lacks.
+# After a false alarm, the verdict waits this long for each witness that a small cluster lacks.
 LOSSY_HOLD_S: Final = 3.0
 ISOLATED_AFTER_S: Final = 10.0
 STALLED_S: Final = 20.0  # then it is down
 AGENT_DOWN_S: Final = 30.0  # then it is down; an upgrade of the daemon takes less
 HOLD_S: Final = 15.0  # with few reporters: it may be the leader that is cut off
-MASS_LOSS_HOLD_S: Final = 30.0  # nodes that fell silent together are not judged for so long
-MASS_LOSS_WITHIN_S: Final = 10.0  # "together"
-MASS_LOSS_NODES: Final = 10  # "many": so many, or a third of the cluster and at least two
+MASS_LOSS_HOLD_S: Final = 30.0  # delay of the verdict on nodes that fell silent together
+MASS_LOSS_WITHIN_S: Final = 10.0  # nodes that fall silent in this window count together
+MASS_LOSS_NODES: Final = 10  # or a third of the cluster if that is fewer, but at least two
 ABSENT_AFTER_S: Final = 60.0
-REBOOT_S: Final = 120.0  # for a machine that announced its restart; then its tasks are replaced
+REBOOT_S: Final = 120.0  # for a node that announced a reboot; then its tasks are replaced
 
 
 class StreamKind(enum.Enum):
@@ -74,9 +75,9 @@ class StreamKind(enum.Enum):
     NONE = 3
     """It was not up in this term."""
     LEFT = 4
-    """The node announced that it leaves for good, and the stream ended."""
+    """The node announced that it leaves permanently, and the stream ended."""
     REBOOTING = 5
-    """The node announced that its machine restarts, and the stream ended."""
+    """The node announced a reboot, and the stream ended."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,12 +102,12 @@ class Finding:
 
     @property
     def reach(self) -> ReachKind:
-        """What came back from the node."""
+        """How the node responded to the probes."""
         return self.evidence.reach
 
     @property
     def has_met(self) -> bool:
-        """Whether the reporter has heard from the node in its own life."""
+        """Whether the reporter has heard from the node since the reporter started."""
         return self.evidence.last_contact_s is not None
 
 
@@ -177,51 +178,53 @@ def node_condition(stream: Stream, evidence: Evidence, now_s: float) -> NodeCond
         if now_s - stream.since_s < REBOOT_S:
             return NodeCondition.AGENT_DOWN
         stream = Stream(StreamKind.LOST, stream.since_s)
-    if not evidence.may_judge or evidence.reporters == 0 or _holds(evidence, now_s):
+    if not evidence.may_judge or evidence.reporters == 0 or _may_leader_be_cut_off(evidence, now_s):
         return NodeCondition.UNKNOWN
     reaches = {finding.reach for finding in evidence.findings}
     if ReachKind.ANSWERED in reaches:
         return NodeCondition.UNREACHABLE
     if ReachKind.ACCEPTED in reaches:
-        is_over = _is_over(stream, evidence, ReachKind.ACCEPTED, STALLED_S, now_s)
+        is_over = _has_timed_out(stream, evidence, ReachKind.ACCEPTED, STALLED_S, now_s)
         return NodeCondition.DOWN if is_over else NodeCondition.STALLED
     if ReachKind.REFUSED in reaches:
-        is_over = _is_over(stream, evidence, ReachKind.REFUSED, AGENT_DOWN_S, now_s)
+        is_over = _has_timed_out(stream, evidence, ReachKind.REFUSED, AGENT_DOWN_S, now_s)
         return NodeCondition.DOWN if is_over else NodeCondition.AGENT_DOWN
     if evidence.is_one_of_many:
         return NodeCondition.UNKNOWN
-    return _of_silence(stream, evidence, now_s)
+    return _judge_silence(stream, evidence, now_s)
 
 
-def _need(evidence: Evidence) -> int:
+def _witnesses_needed(evidence: Evidence) -> int:
     return min(WITNESSES_NEEDED, evidence.reporters)
 
 
 def _is_isolated(evidence: Evidence, now_s: float) -> bool:
     """Return whether enough peers have not reached a node with a live stream for long enough."""
     heard = sum(finding.reach is ReachKind.ANSWERED for finding in evidence.findings)
-    missed = _count_since(_missing(evidence.findings), now_s - ISOLATED_AFTER_S)
-    return missed >= max(1, _need(evidence)) and missed > heard
+    missed = _count_since(_failed_probes(evidence.findings), now_s - ISOLATED_AFTER_S)
+    return missed >= max(1, _witnesses_needed(evidence)) and missed > heard
 
 
-def _holds(evidence: Evidence, now_s: float) -> bool:
+def _may_leader_be_cut_off(evidence: Evidence, now_s: float) -> bool:
     """Return whether it may be the leader that is cut off."""
     return evidence.few_since_s is not None and now_s - evidence.few_since_s < HOLD_S
 
 
-def _is_over(
-    stream: Stream, evidence: Evidence, reach: ReachKind, limit_s: float, now_s: float
+def _has_timed_out(
+    stream: Stream, evidence: Evidence, reach: ReachKind, timeout_s: float, now_s: float
 ) -> bool:
     """Return whether only the node's kernel has answered for too long, to enough peers.
 
     The time runs from the later of the stream's loss and the oldest such finding.
     """
-    found = [finding.since_s for finding in evidence.findings if finding.reach is reach]
-    is_late = now_s - max(stream.since_s, min(found)) >= limit_s
-    return is_late and len(evidence.findings) >= _need(evidence)  # nobody reaches the daemon
+    start_times = [finding.since_s for finding in evidence.findings if finding.reach is reach]
+    is_late = now_s - max(stream.since_s, min(start_times)) >= timeout_s
+    return is_late and len(evidence.findings) >= _witnesses_needed(
+        evidence
+    )  # nobody reaches the daemon
 
 
-def _of_silence(stream: Stream, evidence: Evidence, now_s: float) -> NodeCondition:
+def _judge_silence(stream: Stream, evidence: Evidence, now_s: float) -> NodeCondition:
     """Judge silence: it takes enough witnesses, and one that has heard from the node before."""
     has_met = any(finding.has_met for finding in evidence.findings)
     is_enough = len(evidence.findings) >= min(SILENT_NEEDED, evidence.reporters)
@@ -236,7 +239,7 @@ def _of_silence(stream: Stream, evidence: Evidence, now_s: float) -> NodeConditi
     return NodeCondition.DOWN if is_unseen and has_waited else NodeCondition.UNKNOWN
 
 
-def _missing(findings: Iterable[Finding]) -> Iterable[Finding]:
+def _failed_probes(findings: Iterable[Finding]) -> Iterable[Finding]:
     return (finding for finding in findings if finding.reach is not ReachKind.ANSWERED)
 
 

@@ -1,14 +1,14 @@
-"""Decides which task of each singleton's slot may run. Pure.
+"""Grants leases to singleton tasks, so that at most one task runs per slot. Pure.
 
-The rules, in one term of a leader:
+The rules within one leader term:
 
-1. A slot has one holder. Another task gets it when the holder's node says that it is over, or when
-   the last grant has certainly run out: `SINGLETON_MARGIN_S` after it was asked for. Nodes count
-   from when they sent the request, which was earlier.
-2. What leaders before this one have granted is not known. So a task that holds a grant keeps it,
-   since nobody else can have one; any other waits for `SINGLETON_MARGIN_S` after the election.
+1. A slot has one lease holder. Another task gets the lease when the holder's node reports that the
+   holder has stopped, or when the lease has certainly expired: `SINGLETON_MARGIN_S` after it was
+   requested. Nodes count from when they sent the request, which is earlier.
+2. Leases granted by earlier leaders are unknown. A task that holds one keeps it, since no other
+   task can have one; any other task waits for `SINGLETON_MARGIN_S` after the election.
 
-That a leader answers only while no other one can exist is for its caller to see to.
+The caller must ensure that it responds only while no other leader can exist.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ __all__ = ["GrantBook"]
 
 @dataclass(frozen=True, slots=True)
 class _Holder:
-    """Who may run a slot: until `over_at_s` at most, on the leader's monotonic clock."""
+    """The task that holds a slot's lease, until `over_at_s` on the leader's monotonic clock."""
 
     task_id: TaskId
     node_id: NodeId
@@ -34,7 +34,7 @@ class _Holder:
 
 
 class GrantBook:
-    """The grants of one term."""
+    """The singleton leases of one leader term."""
 
     def __init__(self, started_s: float) -> None:
         """Begin a term, in which nothing has been granted yet."""
@@ -43,7 +43,7 @@ class GrantBook:
         self._slots: defaultdict[NodeId, set[SlotKey]] = defaultdict(set)
 
     def answer(self, node_id: NodeId, request: GrantRequest, asked_at_s: float) -> GrantReply:
-        """Return the answer to a node's request, and note what it grants.
+        """Return the response to a node's lease request, and record the leases granted.
 
         Args:
             node_id: The node.
@@ -54,13 +54,13 @@ class GrantBook:
             self._release(node_id, {claim.task_id for claim in request.claims})
         grants = []
         for claim in request.claims:
-            wait_s = self._over_at_s(claim) - asked_at_s
+            wait_s = self._available_at_s(claim) - asked_at_s
             if wait_s <= 0.0:
                 self._grant(node_id, claim, asked_at_s + SINGLETON_MARGIN_S)
             grants.append(Grant(claim.task_id, max(0.0, wait_s)))
         return GrantReply(request.sequence, tuple(grants))
 
-    def _over_at_s(self, claim: GrantClaim) -> float:
+    def _available_at_s(self, claim: GrantClaim) -> float:
         """Return from when on no other task can run in the slot of a claim."""
         holder = self._holders.get(claim.slot)
         if holder is None:
@@ -75,7 +75,7 @@ class GrantBook:
         self._slots[node_id].add(claim.slot)
 
     def _release(self, node_id: NodeId, claimed: set[TaskId]) -> None:
-        """Free the slots of a node's tasks that are over."""
+        """Release the leases of a node's tasks that it no longer claims."""
         for slot in tuple(self._slots.get(node_id, ())):
             if self._holders[slot].task_id not in claimed:
                 del self._holders[slot]

@@ -1,8 +1,8 @@
-"""Decides from which nodes the image of a task may be copied. Pure.
+"""Chooses the nodes from which a task's image may be copied. Pure.
 
-A copy must not give a project an image that it could not pull. So a project gets only what its own
-tasks have, the digest that it is pinned to, which the registry confirmed to it, or an image that is
-evidently its own.
+A copy must not give a project an image that it could not pull. So a project gets only an image that
+its own tasks run, the pinned digest that the registry confirmed to it, or an image that evidently
+belongs to it.
 """
 
 from __future__ import annotations
@@ -49,12 +49,13 @@ def image_sources(
     spec = None if task is None else _spec_of(snapshot, task)
     if task is None or spec is None or node_id not in connected:
         raise PermissionDenied(f"node {node_id} has no task {task_id}")
-    image, own = spec.pinned_image, connected[node_id]
-    platform = image.platform or f"{own.os}/{own.architecture}"
+    image, node_platform = spec.pinned_image, connected[node_id]
+    platform = image.platform or f"{node_platform.os}/{node_platform.architecture}"
     peers = [
         peer
         for peer, runs_on in connected.items()
-        if peer != node_id and (image.platform or runs_on.architecture == own.architecture)
+        if peer != node_id
+        and (image.platform or runs_on.architecture == node_platform.architecture)
     ]
 
     def holders() -> Iterator[tuple[NodeId, ImageLookup]]:
@@ -69,13 +70,15 @@ def image_sources(
                     break
 
     sources = list(islice(holders(), OWN_SOURCES_MAX))
-    if spec.image_pin is not None or _is_own(snapshot, task.slot.project, image.reference):
+    if spec.image_pin is not None or _belongs_to_project(
+        snapshot, task.slot.project, image.reference
+    ):
         by_name = ImageLookup(image.reference, platform=platform)
         sources += [(peer, by_name) for peer in peers[:OTHER_SOURCES_MAX]]
     return sources
 
 
-def _is_own(snapshot: Snapshot, project: str, reference: str) -> bool:
+def _belongs_to_project(snapshot: Snapshot, project: str, reference: str) -> bool:
     """Return whether a project built an image or has a login for it, and no other one names it."""
     record = snapshot.projects.get(project)
     login = (ContentKind.REGISTRY_AUTH, registry_of(reference))

@@ -1,12 +1,11 @@
-"""The leader's memory of what nodes reported in one term, and of their conditions.
+"""Holds the leader's in-memory view of nodes: their reports and conditions during one term.
 
-Everything in it comes from nodes' streams and is sent again on every new stream; nothing is stored.
-The newest attempt of each task is kept; (attempt, state) only grows, so a late report of an earlier
-state is dropped. The end of a stream proves nothing: reports stay as they were, and the node's
-condition tells how much they are worth.
+Nothing here is stored; nodes resend everything on each new stream. The newest attempt of each task
+is kept. (attempt, state) only grows, so a late report of an earlier state is dropped. The end of a
+stream proves nothing: its reports are kept, and the node's condition says how far to trust them.
 
-Times are on the leader's monotonic clock (`now_s`), except `since_unix_s`, which users read, and
-the times of attempts, which are on its wall clock, whatever the node's shows (`attempt_times`).
+Times are on the leader's monotonic clock (`now_s`). The exceptions are `since_unix_s`, which users
+see, and attempt times, which are converted to the leader's wall clock (`attempt_times`).
 """
 
 from __future__ import annotations
@@ -74,19 +73,19 @@ __all__ = [
     "Observations",
 ]
 
-JUDGE_COMPLETE_S: Final = 0.5  # a new leader judges no node earlier, and then only with all others
-JUDGE_EARLIEST_S: Final = 3.0  # with half of them
+JUDGE_COMPLETE_S: Final = 0.5  # earliest verdict of a new leader, if all nodes are accounted for
+JUDGE_EARLIEST_S: Final = 3.0  # if half of the nodes are connected
 JUDGE_LATEST_S: Final = 15.0
-ASKS_WITHIN_S: Final = 3.0  # a node with singletons asks every second for their grants
-AWAY_S: Final = 3.0  # a node whose stream only broke is back by then
-CLONE_KEPT_S: Final = 90.0  # a refused copy calls again within 30 s
+ASKS_WITHIN_S: Final = 3.0  # a node with singletons renews their leases every second
+AWAY_S: Final = 3.0  # a node whose stream merely broke reconnects by then
+CLONE_KEPT_S: Final = 90.0  # a refused clone reconnects within 30 s
 EARLIER_MAX: Final = 9  # earlier attempts of one task that are kept beside its newest
-UNHEARD_MAX: Final = 16  # nodes that are named before they are judged
+UNHEARD_MAX: Final = 16  # with more silent nodes than this, none is reported early
 LATELY_S: Final = 60.0  # how long a node counts as recently ready
-LOSSY_S: Final = 300.0  # after a false alarm the network is taken to lose packets for so long
-_LOST: Final = frozenset({StreamKind.LOST, StreamKind.REBOOTING, StreamKind.NONE})
+LOSSY_S: Final = 300.0  # after a false alarm, the network counts as lossy for this long
+_LOST_STREAM_KINDS: Final = frozenset({StreamKind.LOST, StreamKind.REBOOTING, StreamKind.NONE})
 _NO_GOODBYE: Final = Goodbye(GoodbyeKind.RESTART)  # the same as no goodbye: only evidence counts
-_AFTER: Final = {
+_STREAM_KIND_AFTER_GOODBYE: Final = {
     GoodbyeKind.RESTART: StreamKind.LOST,
     GoodbyeKind.SHUTDOWN: StreamKind.LEFT,
     GoodbyeKind.REBOOT: StreamKind.REBOOTING,
@@ -135,7 +134,7 @@ class _Node:
 
     @property
     def is_leaving(self) -> bool:
-        """Whether it announced that it leaves for good."""
+        """Whether it announced that it leaves permanently."""
         return self.goodbye is not None and self.goodbye.kind is GoodbyeKind.SHUTDOWN
 
     def observation(self) -> NodeObservation:
@@ -163,7 +162,7 @@ class _Node:
 
 
 class Observations:
-    """What nodes reported in one term. Its one writer is the loop that reads the streams."""
+    """The node reports of one leader term. Only the loop that reads the streams writes here."""
 
     def __init__(self, started_s: float, expected: Iterable[NodeId] = ()) -> None:
         """Start a term.
@@ -179,18 +178,18 @@ class Observations:
         self._expected = frozenset(expected)
         self._nodes: dict[NodeId, _Node] = {}
         self._up: set[NodeId] = set()
-        # Ready, with a live stream, and reached by all: nearly all nodes, nearly always. Any event
-        # takes a node out of this set, so that `judge` only has to look at the others.
+        # Nodes that are ready, connected and reached by all peers: normally all of them. Any event
+        # removes a node from this set, so that `judge` only examines the others.
         self._settled: set[NodeId] = set()
         self._attempts: ShardedMap[TaskId, AttemptReport] = ShardedMap()
         self._usage: ShardedMap[TaskId, TaskUsage] = ShardedMap()
         self._earlier: dict[TaskId, tuple[AttemptReport, ...]] = {}
         self._findings: dict[NodeId, dict[NodeId, Finding]] = {}
-        self._missed: dict[
+        self._failing_reporters: dict[
             NodeId, set[NodeId]
         ] = {}  # by target: the reporters that do not reach it
-        self._asking: dict[NodeId, float] = {}  # nodes with singletons: when they last asked
-        self._clones: dict[NodeId, float] = {}  # when a copy of each node last called
+        self._lease_requested_at_s: dict[NodeId, float] = {}  # by node with singletons
+        self._clones: dict[NodeId, float] = {}  # when each node's clone last connected
         self._clock_steps = 0
         self._is_clock_set_back = False
         self._may_judge = False
@@ -201,7 +200,7 @@ class Observations:
     # ---- streams
 
     def connected(self, hello: Hello, now_s: float) -> None:
-        """Note a node's new stream; a new life starts without the reports of the last one."""
+        """Record a node's new stream; a new incarnation must report everything again."""
         node = self._node(hello.node.node_id)
         if hello.node.life != node.life:
             node.clone, node.has_all, node.refused = None, False, ""
@@ -210,7 +209,7 @@ class Observations:
         node.unread = ""
         node.goodbye = None
         node.is_catching_up = bool(node.tasks)
-        self._asking.pop(hello.node.node_id, None)
+        self._lease_requested_at_s.pop(hello.node.node_id, None)
         self._forget_reporter(hello.node.node_id)
 
     def lost(self, node_id: NodeId, now_s: float) -> None:
@@ -219,7 +218,7 @@ class Observations:
         if node.stream.kind is not StreamKind.UP:
             return
         goodbye = node.goodbye or _NO_GOODBYE
-        node.stream = Stream(_AFTER[goodbye.kind], now_s)
+        node.stream = Stream(_STREAM_KIND_AFTER_GOODBYE[goodbye.kind], now_s)
         self._up.discard(node_id)
         self._unsettle(node_id, now_s)
 
@@ -234,7 +233,7 @@ class Observations:
         return node_id in self._up
 
     def leaving(self) -> list[NodeId]:
-        """Return the connected nodes that announced that they leave for good, by id."""
+        """Return the connected nodes that announced that they leave permanently, sorted by id."""
         return sorted(
             node_id
             for node_id, node in self._nodes.items()
@@ -242,12 +241,12 @@ class Observations:
         )
 
     def has_all(self, node_id: NodeId) -> bool:
-        """Return whether a node has reported all its attempts in its current life."""
+        """Return whether a node has reported all its attempts in its current incarnation."""
         node = self._nodes.get(node_id)
         return node is not None and node.has_all
 
     def life(self, node_id: NodeId) -> int:
-        """Return the life that a node's last stream named; 0: it had none."""
+        """Return the incarnation number from a node's last stream; 0 if it had none."""
         node = self._nodes.get(node_id)
         return node.life if node else 0
 
@@ -257,7 +256,7 @@ class Observations:
         return node.info if node else None
 
     def note_clone(self, node_id: NodeId, message: str, now_unix_s: float) -> None:
-        """Note that another daemon uses a node's id; kept while that keeps calling."""
+        """Record a fault for a node whose id another daemon uses, while that keeps connecting."""
         node = self._node(node_id)
         self._clones[node_id] = now_unix_s
         if node.clone is None:
@@ -265,7 +264,7 @@ class Observations:
             node.clone = Fault(FaultKind.CLONE, now_unix_s, message)
 
     def forget_clones(self, now_unix_s: float) -> None:
-        """End the faults of nodes whose copy has not called for `CLONE_KEPT_S`."""
+        """Clear the faults of nodes whose clone has not connected for `CLONE_KEPT_S`."""
         for node_id, called_unix_s in tuple(self._clones.items()):
             if abs(now_unix_s - called_unix_s) >= CLONE_KEPT_S:
                 del self._clones[node_id]
@@ -294,32 +293,32 @@ class Observations:
         Earlier reports stay as they were. The note is kept until the node's next stream.
         """
         node = self._node(node_id)
-        is_news = not node.unread
-        if is_news:
+        is_first = not node.unread
+        if is_first:
             node.unread, node.seen = why, None
-        return is_news
+        return is_first
 
     def granted(self, node_id: NodeId, asked_at_s: float) -> None:
-        """Note that singletons of a node may run, by a request that was received then."""
+        """Record that a node got singleton leases, for a request received at `asked_at_s`."""
         self._node(node_id).granted_at_s = asked_at_s
 
     def forget(self, node_id: NodeId) -> None:
         """Forget a node that was removed from the registry."""
         node = self._nodes.pop(node_id, None)
-        self._asking.pop(node_id, None)
+        self._lease_requested_at_s.pop(node_id, None)
         self._up.discard(node_id)
         self._settled.discard(node_id)
         for task_id in node.tasks if node else ():
             self._drop_attempt(task_id)
         self.traffic.forget(node_id)
         self._findings.pop(node_id, None)
-        self._missed.pop(node_id, None)
+        self._failing_reporters.pop(node_id, None)
         self._forget_reporter(node_id)
 
     # ---- reports
 
     def take(self, node_id: NodeId, message: Up, now_s: float, now_unix_s: float) -> bool:
-        """Take a report of a node whose stream is up.
+        """Apply a report from a node whose stream is up.
 
         Args:
             node_id: The node.
@@ -335,9 +334,9 @@ class Observations:
             node.seen = None
         match message:
             case AttemptReports():
-                return self._take_attempts(node, message, now_unix_s)
+                return self._apply_attempts(node, message, now_unix_s)
             case UsageReport():
-                return self._take_usage(node, message)
+                return self._apply_usage(node, message)
             case RequestReport():
                 self.traffic.take(node_id, message.routes, now_s)
                 return False
@@ -349,52 +348,59 @@ class Observations:
                 node.engine_away_since_unix_s = since_unix_s if is_away else 0.0
                 return has_changed
             case EvidenceReport():
-                self._take_evidence(node_id, message, now_s)
+                self._apply_evidence(node_id, message, now_s)
                 return False
             case Goodbye():
                 node.goodbye = message
                 return True
             case AssignmentResult():
-                return self._take_result(node, message)
+                return self._apply_result(node, message)
             case OrphanReport():
                 node.orphans = message.orphans
                 return False
             case VolumeReport():
-                return self._take_volumes(node, message)
+                return self._apply_volumes(node, message)
             case GrantRequest():
-                self._asking.pop(node_id, None)
+                self._lease_requested_at_s.pop(node_id, None)
                 if message.claims:
-                    self._asking[node_id] = now_s
+                    self._lease_requested_at_s[node_id] = now_s
                 return False
             case _:
                 return False
 
     def suspects(self, now_s: float) -> list[NodeId]:
-        """Return the nodes with a live stream that may not be there any more, by id.
+        """Return the connected nodes that may have failed, sorted by id.
 
-        Some reporter does not reach them, or they no longer ask for the grants of their singletons.
+        Either a reporter cannot reach them, or they have stopped renewing their singleton leases.
         """
         missed = {
             node_id
-            for node_id in self._missed
-            if any(each.reach is not ReachKind.ANSWERED for each in self._current(node_id))
+            for node_id in self._failing_reporters
+            if any(
+                finding.reach is not ReachKind.ANSWERED
+                for finding in self._current_findings(node_id)
+            )
         }
-        late = {each for each, at_s in self._asking.items() if now_s - at_s > ASKS_WITHIN_S}
-        return sorted(each for each in missed | late if self.is_up(each))
+        late = {
+            node_id
+            for node_id, at_s in self._lease_requested_at_s.items()
+            if now_s - at_s > ASKS_WITHIN_S
+        }
+        return sorted(node_id for node_id in missed | late if self.is_up(node_id))
 
     def is_surely_silent(self, node_id: NodeId) -> bool:
-        """Return whether nothing at all comes back from a node to `SILENT_NEEDED` witnesses."""
+        """Return whether `SILENT_NEEDED` witnesses get no response at all from a node."""
         return self._is_silent(node_id, SILENT_NEEDED)
 
     def unheard(self) -> frozenset[NodeId]:
-        """Return the nodes from which nothing comes back to others at the moment.
+        """Return the nodes that currently do not respond to their peers' probes.
 
-        That is no verdict yet: it only tells whom to ask last. Of many at once none is named: then
-        it is rather the network, and each look would take long.
+        This is no verdict; it only says which nodes to try last. If many are silent, none is
+        returned: the network is the likelier cause, and checking them all would be slow.
         """
         missed = [
             node_id
-            for node_id in self._missed
+            for node_id in self._failing_reporters
             if node_id in self._nodes and self._nodes[node_id].condition is not NodeCondition.DOWN
         ]
         if len(missed) > UNHEARD_MAX:
@@ -414,15 +420,15 @@ class Observations:
     ) -> tuple[ConditionChange, ...]:
         """Judge every registered node again; return the changes of condition, by node id."""
         known = frozenset(registered)
-        self._note_times(known, now_s)
+        self._update_timers(known, now_s)
         lost_together = find_mass_loss(self._silent_since(known), len(known), now_s)
         changes = []
         for node_id in sorted(known - self._settled):
             node = self._node(node_id)
-            after = self._judged(node_id, node, now_s, is_one_of_many=node_id in lost_together)
+            after = self._judge_node(node_id, node, now_s, is_one_of_many=node_id in lost_together)
             if after is NodeCondition.READY:
                 node.ready_at_s = now_s
-                if node_id not in self._missed:
+                if node_id not in self._failing_reporters:
                     self._settled.add(node_id)
             if after is not node.condition:
                 changes.append(ConditionChange(node_id, node.condition, after))
@@ -432,25 +438,25 @@ class Observations:
     def lapse(
         self, registered: Collection[NodeId], now_s: float, now_unix_s: float
     ) -> list[NodeId]:
-        """Return the nodes on which no singleton runs any more, since this look.
+        """Return the nodes whose singleton leases have expired since the last call.
 
-        They are out of reach, and what they were granted has run out: in this term, or before it.
+        They are unreachable, and any lease from this or an earlier term has run out.
         """
         lapsed = []
         for node_id in sorted(frozenset(registered) - self._settled - self._up):
             node = self._node(node_id)
-            over_at_s = max(node.granted_at_s, self._started_s) + SINGLETON_MARGIN_S
-            over_at_s = max(over_at_s, node.stream.since_s + AWAY_S)
+            expires_at_s = max(node.granted_at_s, self._started_s) + SINGLETON_MARGIN_S
+            expires_at_s = max(expires_at_s, node.stream.since_s + AWAY_S)
             if not node.lapses_unix_s:
-                node.lapses_unix_s, node.seen = now_unix_s + over_at_s - now_s, None
-            if now_s >= over_at_s and not node.has_lapsed:
+                node.lapses_unix_s, node.seen = now_unix_s + expires_at_s - now_s, None
+            if now_s >= expires_at_s and not node.has_lapsed:
                 node.has_lapsed, node.seen = True, None
                 lapsed.append(node_id)
         return lapsed
 
     def is_calm(self, registered: frozenset[NodeId]) -> bool:
         """Return whether time alone changes nothing: every node is ready, and reached by all."""
-        return self._may_judge and not self._missed and registered <= self._settled
+        return self._may_judge and not self._failing_reporters and registered <= self._settled
 
     def observed(self) -> Observed:
         """Return an immutable view of nodes and attempts for planning."""
@@ -479,8 +485,8 @@ class Observations:
         """Return the findings of reporters that do not reach a node; by target, then reporter."""
         return tuple(
             self._findings[target][reporter].evidence
-            for target in sorted(self._missed)
-            for reporter in sorted(self._missed[target])
+            for target in sorted(self._failing_reporters)
+            for reporter in sorted(self._failing_reporters[target])
         )
 
     def orphans(self) -> dict[NodeId, tuple[Orphan, ...]]:
@@ -504,7 +510,7 @@ class Observations:
         node.lapses_unix_s, node.has_lapsed = 0.0, False
         self._up.add(node_id)
 
-    def _take_attempts(self, node: _Node, message: AttemptReports, now_unix_s: float) -> bool:
+    def _apply_attempts(self, node: _Node, message: AttemptReports, now_unix_s: float) -> bool:
         has_changed = message.is_complete and (node.is_catching_up or not node.has_all)
         node.pulls = message.pulls
         listed = {report.task_id for report in message.attempts}
@@ -516,20 +522,20 @@ class Observations:
             has_changed |= task_id in node.tasks
             node.tasks.discard(task_id)
             self._drop_attempt(task_id)
-        for said in message.attempts:
-            last = self._attempts.get(said.task_id)
-            if last is not None and (said.attempt, said.state) < (last.attempt, last.state):
+        for reported in message.attempts:
+            last = self._attempts.get(reported.task_id)
+            if last is not None and (reported.attempt, reported.state) < (last.attempt, last.state):
                 continue
-            report = by_own_clock(said, last, message.sent_unix_s, now_unix_s)
+            report = by_own_clock(reported, last, message.sent_unix_s, now_unix_s)
             node.tasks.add(report.task_id)
             if report != last:
                 if last is not None and last.attempt < report.attempt:
-                    self._note_earlier(last)
+                    self._keep_earlier_attempt(last)
                 self._attempts.put(report.task_id, report)
-                has_changed |= _matters(last, report)
+                has_changed |= _needs_round(last, report)
         return has_changed
 
-    def _note_earlier(self, last: AttemptReport) -> None:
+    def _keep_earlier_attempt(self, last: AttemptReport) -> None:
         """Keep an attempt that another one has followed: its end explains the restart."""
         earlier = (last, *self._earlier.get(last.task_id, ()))
         self._earlier[last.task_id] = earlier[:EARLIER_MAX]
@@ -539,10 +545,10 @@ class Observations:
         self._earlier.pop(task_id, None)
         self._usage.drop(task_id)
 
-    def _take_usage(self, node: _Node, message: UsageReport) -> bool:
+    def _apply_usage(self, node: _Node, message: UsageReport) -> bool:
         node.usage = message.node or node.usage
         if message.is_complete:
-            for task_id in set(node.task_usage) - {each.task_id for each in message.tasks}:
+            for task_id in set(node.task_usage) - {entry.task_id for entry in message.tasks}:
                 del node.task_usage[task_id]
                 self._usage.drop(task_id)
         for usage in message.tasks:
@@ -555,38 +561,38 @@ class Observations:
         node.info = replace(node.info, capacity=message.capacity)
         return True
 
-    def _take_evidence(self, reporter: NodeId, message: EvidenceReport, now_s: float) -> None:
-        if any(self._is_false_alarm(reporter, each) for each in message.evidence):
+    def _apply_evidence(self, reporter: NodeId, message: EvidenceReport, now_s: float) -> None:
+        if any(self._is_false_alarm(reporter, entry) for entry in message.evidence):
             self._false_alarm_at_s = now_s
         if message.is_complete:
             self._forget_reporter(reporter)
-        for each in message.evidence:
-            if each.target == reporter:
+        for entry in message.evidence:
+            if entry.target == reporter:
                 continue
-            finding = Finding(each, now_s - each.since_s)
-            self._findings.setdefault(each.target, {})[reporter] = finding
-            if each.reach is ReachKind.ANSWERED:
-                self._unmiss(each.target, reporter)
+            finding = Finding(entry, now_s - entry.since_s)
+            self._findings.setdefault(entry.target, {})[reporter] = finding
+            if entry.reach is ReachKind.ANSWERED:
+                self._clear_failed_probe(entry.target, reporter)
             else:
-                self._missed.setdefault(each.target, set()).add(reporter)
-                self._unsettle(each.target, now_s)
+                self._failing_reporters.setdefault(entry.target, set()).add(reporter)
+                self._unsettle(entry.target, now_s)
 
-    def _is_false_alarm(self, reporter: NodeId, found: WitnessEvidence) -> bool:
-        """Return whether a reporter hears the same life of a node that it had found silent."""
-        before = self._findings.get(found.target, {}).get(reporter)
+    def _is_false_alarm(self, reporter: NodeId, evidence: WitnessEvidence) -> bool:
+        """Return whether a reporter reaches the same incarnation of a node that it found silent."""
+        before = self._findings.get(evidence.target, {}).get(reporter)
         return (
             before is not None
-            and (before.reach, found.reach) == (ReachKind.SILENT, ReachKind.ANSWERED)
-            and before.evidence.target_life == found.target_life
+            and (before.reach, evidence.reach) == (ReachKind.SILENT, ReachKind.ANSWERED)
+            and before.evidence.target_life == evidence.target_life
         )
 
-    def _take_result(self, node: _Node, message: AssignmentResult) -> bool:
+    def _apply_result(self, node: _Node, message: AssignmentResult) -> bool:
         refused = "" if message.is_accepted else message.reason or "no reason given"
         has_changed = node.refused != refused
         node.refused = refused
         return has_changed
 
-    def _take_volumes(self, node: _Node, message: VolumeReport) -> bool:
+    def _apply_volumes(self, node: _Node, message: VolumeReport) -> bool:
         before = (set(node.volumes), node.has_all_volumes)
         node.has_all_volumes |= message.is_complete
         if message.is_complete:
@@ -599,44 +605,49 @@ class Observations:
     def _forget_reporter(self, reporter: NodeId) -> None:
         for target in [target for target, by in self._findings.items() if reporter in by]:
             del self._findings[target][reporter]
-            self._unmiss(target, reporter)
+            self._clear_failed_probe(target, reporter)
             if not self._findings[target]:
                 del self._findings[target]
 
     def _unsettle(self, node_id: NodeId, now_s: float) -> None:
-        """Let `judge` look at a node again, which was ready until now."""
+        """Make `judge` examine a node again that was ready until now."""
         if node_id in self._settled:
             self._settled.discard(node_id)
             self._nodes[node_id].ready_at_s = now_s
 
     def _is_silent(self, node_id: NodeId, witnesses: int) -> bool:
-        """Return whether so many witnesses hear nothing from a node, and nobody hears anything.
+        """Return whether at least `witnesses` peers get no response from a node, and none gets any.
 
-        Who thinks that it is cut off itself is no witness.
+        A peer that believes itself cut off is no witness.
         """
-        if len(self._missed.get(node_id, ())) < witnesses:
+        if len(self._failing_reporters.get(node_id, ())) < witnesses:
             return False
-        found = self._current(node_id)
-        silent = sum(each.reach is ReachKind.SILENT and not each.evidence.cut_off for each in found)
-        return silent >= witnesses and all(each.reach is ReachKind.SILENT for each in found)
+        findings = self._current_findings(node_id)
+        silent = sum(
+            finding.reach is ReachKind.SILENT and not finding.evidence.cut_off
+            for finding in findings
+        )
+        return silent >= witnesses and all(
+            finding.reach is ReachKind.SILENT for finding in findings
+        )
 
-    def _unmiss(self, target: NodeId, reporter: NodeId) -> None:
-        missed_by = self._missed.get(target, set())
+    def _clear_failed_probe(self, target: NodeId, reporter: NodeId) -> None:
+        missed_by = self._failing_reporters.get(target, set())
         missed_by.discard(reporter)
         if not missed_by:
-            self._missed.pop(target, None)
+            self._failing_reporters.pop(target, None)
 
-    def _current(self, target: NodeId) -> tuple[Finding, ...]:
-        """Return the findings of reporters with a live stream about a node's newest life."""
-        found = [
-            each
-            for reporter, each in self._findings.get(target, {}).items()
+    def _current_findings(self, target: NodeId) -> tuple[Finding, ...]:
+        """Return the findings of connected reporters about a node's newest incarnation."""
+        findings = [
+            finding
+            for reporter, finding in self._findings.get(target, {}).items()
             if self.is_up(reporter)
         ]
-        life = max([self.life(target), *(each.evidence.target_life for each in found)])
-        return tuple(each for each in found if each.evidence.target_life == life)
+        life = max([self.life(target), *(finding.evidence.target_life for finding in findings)])
+        return tuple(finding for finding in findings if finding.evidence.target_life == life)
 
-    def _note_times(self, registered: frozenset[NodeId], now_s: float) -> None:
+    def _update_timers(self, registered: frozenset[NodeId], now_s: float) -> None:
         """Note since when reporters are few, and since when half of the nodes are connected."""
         age_s, up = now_s - self._started_s, len(self._up)
         has_half = 2 * up >= len(registered)
@@ -644,39 +655,43 @@ class Observations:
             self._may_judge = (
                 age_s >= JUDGE_LATEST_S
                 or (age_s >= JUDGE_EARLIEST_S and has_half)
-                or (age_s >= JUDGE_COMPLETE_S and has_half and self._has_all(registered))
+                or (
+                    age_s >= JUDGE_COMPLETE_S
+                    and has_half
+                    and self._is_everyone_accounted_for(registered)
+                )
             )
         if not has_half:
             self._half_since_s = None
         elif self._half_since_s is None:
             self._half_since_s = now_s
-        is_few = 2 * up < self._lately_ready(registered, now_s)
+        is_few = 2 * up < self._count_recently_ready(registered, now_s)
         if not is_few:
             self._few_since_s = None
         elif self._few_since_s is None:
             self._few_since_s = now_s
 
-    def _has_all(self, registered: frozenset[NodeId]) -> bool:
+    def _is_everyone_accounted_for(self, registered: frozenset[NodeId]) -> bool:
         """Return whether every node that was not down has connected, or is surely silent."""
         expected = self._expected & registered
         return bool(expected) and all(
             node_id in self._up or self.is_surely_silent(node_id) for node_id in expected
         )
 
-    def _lately_ready(self, registered: frozenset[NodeId], now_s: float) -> int:
+    def _count_recently_ready(self, registered: frozenset[NodeId], now_s: float) -> int:
         is_early = now_s - self._started_s <= LATELY_S
-        left = 0
+        unsettled_count = 0
         for node_id in registered - self._settled:
             node = self._nodes.get(node_id)
             ready_at_s = None if node is None else node.ready_at_s
             is_lately = ready_at_s is not None and now_s - ready_at_s <= LATELY_S
-            left += is_lately or (is_early and node_id in self._expected)
-        return len(registered & self._settled) + left
+            unsettled_count += is_lately or (is_early and node_id in self._expected)
+        return len(registered & self._settled) + unsettled_count
 
     def _silent_since(self, registered: frozenset[NodeId]) -> dict[NodeId, float]:
-        """Return when the nodes were last ready from which peers now hear nothing at all."""
+        """Return when each node that is now silent to its peers was last ready."""
         since_s = {}
-        for node_id in self._missed.keys() & registered:
+        for node_id in self._failing_reporters.keys() & registered:
             node = self._node(node_id)
             # A stream is found lost a moment after the probes fail: until then it takes more proof.
             witnesses = WITNESSES_NEEDED if node_id in self._up else 1
@@ -688,15 +703,15 @@ class Observations:
                 since_s[node_id] = self._started_s
         return since_s
 
-    def _judged(
+    def _judge_node(
         self, node_id: NodeId, node: _Node, now_s: float, *, is_one_of_many: bool
     ) -> NodeCondition:
         is_up, up = node_id in self._up, len(self._up)
-        if is_up and node_id not in self._missed:
+        if is_up and node_id not in self._failing_reporters:
             return NodeCondition.READY
         evidence = Evidence(
             up - is_up,
-            self._current(node_id),
+            self._current_findings(node_id),
             self._may_judge,
             self._few_since_s,
             self._half_since_s,
@@ -704,17 +719,17 @@ class Observations:
             is_one_of_many=is_one_of_many,
         )
         after = node_condition(node.stream, evidence, now_s)
-        was_down = node.condition is NodeCondition.DOWN and node.stream.kind in _LOST
+        was_down = node.condition is NodeCondition.DOWN and node.stream.kind in _LOST_STREAM_KINDS
         if was_down and after is NodeCondition.UNKNOWN:
             return NodeCondition.DOWN  # its peers have forgotten it, which does not make it alive
         return after
 
 
-def _matters(last: AttemptReport | None, report: AttemptReport) -> bool:
-    """Return whether a round should be made for a new report of a task.
+def _needs_round(last: AttemptReport | None, report: AttemptReport) -> bool:
+    """Return whether a new task report should trigger a scheduling round.
 
-    Not for how far it has come before it runs: five such reports a start would cost the leader more
-    than the start itself.
+    Startup progress does not: five such reports per start would cost the leader more than the start
+    itself.
     """
     is_new = report.attempt > 1 if last is None else report.attempt > last.attempt
     return is_new or report.state >= AttemptState.RUNNING or bool(report.reason)

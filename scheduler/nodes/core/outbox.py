@@ -1,4 +1,4 @@
-"""The unsent messages of one node's stream, with at most one assignment.
+"""Queues the unsent messages of one node's stream, coalescing assignments.
 
 The latest assignment wins: it replaces an unsent one. Service revisions are sent once per stream,
 and again when one was changed in place; those that do not fit into a message together with the
@@ -36,13 +36,13 @@ class Outbox:
 
     def __init__(self) -> None:
         """Start empty, for a new stream."""
-        self._small: deque[Down] = deque()
+        self._messages: deque[Down] = deque()
         self._assignment: AssignmentPush | None = None
-        self._carried: dict[_SpecKey, TaskSpecEntry] = {}  # by this stream, still in use
+        self._sent_specs: dict[_SpecKey, TaskSpecEntry] = {}  # by this stream, still in use
 
     def __bool__(self) -> bool:
         """Return whether there is anything to send."""
-        return bool(self._small) or self._assignment is not None
+        return bool(self._messages) or self._assignment is not None
 
     def put(self, message: Down) -> bool:
         """Add a message.
@@ -51,13 +51,15 @@ class Outbox:
             False: there are `UNSENT_MESSAGES_MAX` already, since the node does not read.
         """
         if isinstance(message, NodeConfig | IngressConfig | Resync):
-            self._small = deque(each for each in self._small if type(each) is not type(message))
-        if len(self._small) >= UNSENT_MESSAGES_MAX:
+            self._messages = deque(
+                queued for queued in self._messages if type(queued) is not type(message)
+            )
+        if len(self._messages) >= UNSENT_MESSAGES_MAX:
             return False
         if isinstance(message, Welcome):
-            self._small.appendleft(message)
+            self._messages.appendleft(message)
         else:
-            self._small.append(message)
+            self._messages.append(message)
         return True
 
     def put_assignment(self, push: AssignmentPush) -> None:
@@ -66,8 +68,8 @@ class Outbox:
 
     def take(self) -> Down | None:
         """Remove and return the next message, which counts as sent; None: there is none."""
-        if self._small:
-            return self._small.popleft()
+        if self._messages:
+            return self._messages.popleft()
         if self._assignment is None:
             return None
         assignment = self._assignment.assignment
@@ -75,19 +77,19 @@ class Outbox:
         missing = [
             spec
             for spec in assignment.specs
-            if _key(spec) in needed and self._carried.get(_key(spec)) != spec
+            if _spec_key(spec) in needed and self._sent_specs.get(_spec_key(spec)) != spec
         ]
         if len(missing) > PUSH_SPECS_MAX:
             ahead = tuple(missing[:PUSH_SPECS_MAX])
-            self._carried.update((_key(spec), spec) for spec in ahead)
+            self._sent_specs.update((_spec_key(spec), spec) for spec in ahead)
             return SpecPush(ahead)
         push = replace(self._assignment, assignment=replace(assignment, specs=tuple(missing)))
         self._assignment = None
         # The node forgets revisions that no task refers to, so they are forgotten here as well.
-        carried = self._carried | {_key(spec): spec for spec in missing}
-        self._carried = {key: spec for key, spec in carried.items() if key in needed}
+        carried = self._sent_specs | {_spec_key(spec): spec for spec in missing}
+        self._sent_specs = {key: spec for key, spec in carried.items() if key in needed}
         return push
 
 
-def _key(spec: TaskSpecEntry) -> _SpecKey:
+def _spec_key(spec: TaskSpecEntry) -> _SpecKey:
     return spec.service, spec.service_revision

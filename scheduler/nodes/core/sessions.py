@@ -1,18 +1,17 @@
-"""Decides about the nodes' streams of one term: a pure state machine for all of them.
+"""Manages the leader's node streams for one term, as a pure state machine.
 
 `handle(event, now_s) -> list[Effect]` decides; the driver (`streams`, or a simulation) owns the
-sockets, the store and the clock. A stream is a number that is never used twice.
+sockets, the store and the clock. A stream is identified by a number that is never reused.
 
-- A node was admitted before (`admission`). Here it is decided which of two streams with one node id
-  stays: the one with the higher life, of equal lives the newer one.
+- Nodes are admitted beforehand (`admission`). Of two streams with one node id, the one with the
+  higher incarnation number (`life`) stays; on a tie, the newer one.
 - An assignment is sent to the newest stream of its node, and only if it differs from the last one.
-  The newest assignment of every node is kept, so that a node which connects gets what was
-  dispatched while it was away, even when the store's mirror is behind.
-- When some reporter does not reach a node, the leader pings the node on its own stream, and again
-  every `PING_EVERY_S` while the suspicion lasts. Without an answer within `PONG_WITHIN_S` the
-  stream counts as lost, and within `PONG_SURELY_S` if three witnesses hear nothing either; any
-  message on it brings it back. A leader that was itself stopped extends all open pings by that
-  time.
+  The newest assignment of every node is kept, so that a node that connects gets what was
+  dispatched while it was disconnected, even when the mirror is behind.
+- When a reporter cannot reach a node, the leader pings the node on its stream, and again every
+  `PING_EVERY_S` while the suspicion lasts. The stream counts as lost without a response within
+  `PONG_WITHIN_S`, or within `PONG_SURELY_S` if three witnesses get none either; any message on it
+  restores it. A leader that was itself paused extends all pending pings by that time.
 """
 
 from __future__ import annotations
@@ -63,12 +62,12 @@ __all__ = [
 ]
 
 PONG_WITHIN_S: Final = 1.0
-# Once `SILENT_NEEDED` witnesses hear nothing. With fewer, where there are no more, it takes longer:
-# of all answers 12 % are later than this with a quarter of the packets lost, 3 % later than 1 s.
+# Applies once `SILENT_NEEDED` witnesses get no response; smaller clusters wait longer. With 25%
+# packet loss, 12% of responses take longer than this, and 3% longer than 1 s.
 PONG_SURELY_S: Final = 0.5
 PING_EVERY_S: Final = 1.0
 TICK_S: Final = 0.1  # time between two `Ticked`
-UNSEEN_S: Final = 2.0  # the copy of the store may be so late with a node that has just joined
+UNSEEN_S: Final = 2.0  # how far the mirror may lag behind a node that just joined
 LATE_S: Final = 0.5  # a tick this late means that the leader was stopped, or starved
 
 StreamNumber: TypeAlias = int
@@ -116,7 +115,7 @@ class Assigned:
 
 @dataclass(frozen=True, slots=True)
 class Ticked:
-    """`TICK_S` have passed, or more while all is calm; `registered` are the nodes there are now."""
+    """`TICK_S` has passed, or more while all nodes are stable; `registered` is current."""
 
     registered: frozenset[NodeId]
     now_unix_s: float
@@ -154,7 +153,7 @@ class EndStream:
 
 @dataclass(frozen=True, slots=True)
 class Changed:
-    """A round should be made: something that planning depends on was reported."""
+    """A scheduling round is needed: an input of planning has changed."""
 
     node_id: NodeId
 
@@ -170,7 +169,7 @@ Effect: TypeAlias = Tell | Push | EndStream | Changed | Judged
 
 
 @dataclass(slots=True)
-class _Pings:
+class _PingState:
     """The last ping of a stream, whether it is unanswered, and whether a resync was requested."""
 
     sequence: int = 0
@@ -187,12 +186,12 @@ class Sessions:
         self._observations = observations
         self._node_of: dict[StreamNumber, NodeId] = {}
         self._stream_of: dict[NodeId, StreamNumber] = {}
-        self._sorted: list[NodeId] = []  # its keys, by id
+        self._sorted_node_ids: list[NodeId] = []  # its keys, by id
         self._pushes: dict[NodeId, AssignmentPush] = {}  # the newest of each node
-        self._pings: dict[StreamNumber, _Pings] = {}
+        self._pings: dict[StreamNumber, _PingState] = {}
         self._ticked_at_s = started_s
         self._registered: frozenset[NodeId] = frozenset()
-        self._unseen: dict[NodeId, float] = {}  # no tick has found them registered; since when
+        self._unregistered_since_s: dict[NodeId, float] = {}  # connected, but not in the mirror yet
 
     def handle(self, event: Event, now_s: float) -> list[Effect]:
         """Handle an event; return what is to be done, in order.
@@ -231,16 +230,17 @@ class Sessions:
 
     def nodes(self) -> list[NodeId]:
         """Return the nodes that have a stream, by id."""
-        return list(self._sorted)
+        return list(self._sorted_node_ids)
 
     def after(self, node_id: NodeId) -> Iterator[NodeId]:
         """Yield the other nodes that have a stream: those with higher ids, then from the lowest."""
-        start = bisect.bisect_right(self._sorted, node_id)
-        for each in itertools.chain(
-            itertools.islice(self._sorted, start, None), itertools.islice(self._sorted, start)
+        start = bisect.bisect_right(self._sorted_node_ids, node_id)
+        for other_id in itertools.chain(
+            itertools.islice(self._sorted_node_ids, start, None),
+            itertools.islice(self._sorted_node_ids, start),
         ):
-            if each != node_id:
-                yield each
+            if other_id != node_id:
+                yield other_id
 
     @property
     def is_calm(self) -> bool:
@@ -248,7 +248,7 @@ class Sessions:
         return self._observations.is_calm(self._registered) and not self._observations.leaving()
 
     def may_leave(self, node_id: NodeId) -> bool:
-        """Return whether a node that leaves for good has no tasks left."""
+        """Return whether a node that leaves permanently has no tasks left."""
         push = self._pushes.get(node_id)
         return push is None or not push.assignment.tasks
 
@@ -258,8 +258,8 @@ class Sessions:
         info = event.hello.node
         node_id = info.node_id
         effects: list[Effect] = []
-        standing = self._stream_of.get(node_id)
-        if standing is not None:
+        existing = self._stream_of.get(node_id)
+        if existing is not None:
             life = self._observations.life(node_id)
             if info.life < life and self._observations.is_up(node_id):
                 message = (
@@ -271,17 +271,17 @@ class Sessions:
                 return [EndStream(event.stream, refused)]
             replaced = f"{info.name} has connected again, with the later life {info.life}"
             clone = Refused(RefusedReason.CLONE, replaced) if info.life != life else None
-            effects.append(EndStream(standing, clone))
-            self._drop(standing)
+            effects.append(EndStream(existing, clone))
+            self._drop(existing)
         self._node_of[event.stream] = node_id
         self._stream_of[node_id] = event.stream
-        bisect.insort(self._sorted, node_id)
-        self._pings[event.stream] = _Pings()
+        bisect.insort(self._sorted_node_ids, node_id)
+        self._pings[event.stream] = _PingState()
         if node_id not in self._registered:
-            self._unseen[node_id] = now_s
+            self._unregistered_since_s[node_id] = now_s
         self._observations.connected(event.hello, now_s)
         if event.push is not None:
-            self._keep(event.push)
+            self._remember_assignment(event.push)
         effects.append(Tell(event.stream, event.welcome))
         push = self._pushes.get(node_id)
         if push is not None:
@@ -302,21 +302,21 @@ class Sessions:
                 pings.is_open &= sequence != pings.sequence
                 return []
             case Goodbye(GoodbyeKind.RESTART | GoodbyeKind.REBOOT):
-                self._take(node_id, event, now_s)
+                self._apply_report(node_id, event, now_s)
                 return [EndStream(event.stream)]
             case _:
-                has_news = self._take(node_id, event, now_s)
-                effects: list[Effect] = [Changed(node_id)] if has_news else []
-                return [*self._resync(event, node_id), *effects]
+                needs_round = self._apply_report(node_id, event, now_s)
+                effects: list[Effect] = [Changed(node_id)] if needs_round else []
+                return [*self._request_resync(event, node_id), *effects]
 
-    def _take(self, node_id: NodeId, event: Received, now_s: float) -> bool:
+    def _apply_report(self, node_id: NodeId, event: Received, now_s: float) -> bool:
         return self._observations.take(node_id, event.message, now_s, event.now_unix_s)
 
-    def _resync(self, event: Received, node_id: NodeId) -> list[Effect]:
+    def _request_resync(self, event: Received, node_id: NodeId) -> list[Effect]:
         """Ask once for complete reports when a stream starts with only changes."""
-        is_part = isinstance(event.message, AttemptReports) and not event.message.is_complete
+        is_partial = isinstance(event.message, AttemptReports) and not event.message.is_complete
         pings = self._pings[event.stream]
-        if not is_part or pings.is_resynced or self._observations.has_all(node_id):
+        if not is_partial or pings.is_resynced or self._observations.has_all(node_id):
             return []
         pings.is_resynced = True
         return [Tell(event.stream, Resync("changes were reported before anything complete"))]
@@ -332,17 +332,17 @@ class Sessions:
     def _drop(self, stream: StreamNumber) -> None:
         node_id = self._node_of.pop(stream)
         del self._stream_of[node_id]
-        del self._sorted[bisect.bisect_left(self._sorted, node_id)]
+        del self._sorted_node_ids[bisect.bisect_left(self._sorted_node_ids, node_id)]
         del self._pings[stream]
-        self._unseen.pop(node_id, None)
+        self._unregistered_since_s.pop(node_id, None)
 
     def _assign(self, event: Assigned) -> list[Effect]:
-        if not self._keep(event.push):
+        if not self._remember_assignment(event.push):
             return []
         stream = self._stream_of.get(event.push.assignment.node_id)
         return [] if stream is None else [Push(stream, event.push)]
 
-    def _keep(self, push: AssignmentPush) -> bool:
+    def _remember_assignment(self, push: AssignmentPush) -> bool:
         """Keep a node's assignment; return False if it is an older one, or the one that is kept."""
         assignment = push.assignment
         kept = self._pushes.get(assignment.node_id)
@@ -360,9 +360,9 @@ class Sessions:
                     pings.sent_at_s += late_s  # answers may be waiting to be read
         effects: list[Effect] = []
         for node_id in self._observations.suspects(now_s):
-            effects += self._suspect(node_id, now_s)
-        self._lose_silent(now_s)
-        for node_id in sorted(self._gone(event.registered, now_s)):
+            effects += self._ping_suspect(node_id, now_s)
+        self._expire_pings(now_s)
+        for node_id in sorted(self._removed_nodes(event.registered, now_s)):
             effects += self._remove(node_id)
         self._registered = event.registered
         changes = self._observations.judge(event.registered, now_s, event.now_unix_s)
@@ -372,11 +372,15 @@ class Sessions:
         effects += map(Changed, lapsed)
         return [*effects, *self._end_leaving()]
 
-    def _gone(self, registered: frozenset[NodeId], now_s: float) -> frozenset[NodeId]:
+    def _removed_nodes(self, registered: frozenset[NodeId], now_s: float) -> frozenset[NodeId]:
         """Return the nodes that were removed, also those that had joined since the last tick."""
-        for node_id in registered & self._unseen.keys():
-            del self._unseen[node_id]
-        late = {each for each, since_s in self._unseen.items() if now_s - since_s > UNSEEN_S}
+        for node_id in registered & self._unregistered_since_s.keys():
+            del self._unregistered_since_s[node_id]
+        late = {
+            node_id
+            for node_id, since_s in self._unregistered_since_s.items()
+            if now_s - since_s > UNSEEN_S
+        }
         return (self._registered - registered) | late
 
     def _remove(self, node_id: NodeId) -> list[Effect]:
@@ -391,7 +395,7 @@ class Sessions:
         ends: list[Effect] = [] if stream is None else [EndStream(stream, refused)]
         return [*ends, Changed(node_id)]
 
-    def _suspect(self, node_id: NodeId, now_s: float) -> list[Effect]:
+    def _ping_suspect(self, node_id: NodeId, now_s: float) -> list[Effect]:
         stream = self._stream_of[node_id]
         pings = self._pings[stream]
         if pings.is_open or now_s - pings.sent_at_s < PING_EVERY_S:
@@ -400,7 +404,7 @@ class Sessions:
         pings.sent_at_s, pings.is_open = now_s, True
         return [Tell(stream, Ping(pings.sequence))]
 
-    def _lose_silent(self, now_s: float) -> None:
+    def _expire_pings(self, now_s: float) -> None:
         for stream, pings in self._pings.items():
             silent_s = now_s - pings.sent_at_s
             if not pings.is_open or silent_s < PONG_SURELY_S:
@@ -411,7 +415,7 @@ class Sessions:
                 self._observations.lost(node_id, now_s)
 
     def _end_leaving(self) -> list[Effect]:
-        """End the streams of nodes that leave for good and have no tasks left."""
+        """End the streams of nodes that leave permanently and have no tasks left."""
         return [
             EndStream(self._stream_of[node_id])
             for node_id in self._observations.leaving()

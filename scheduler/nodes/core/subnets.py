@@ -1,4 +1,4 @@
-"""Arithmetic of nodes' subnets: their number, position and addresses in the cluster's range."""
+"""Converts between a node's subnet number and its IPv4 or IPv6 subnet in the cluster's range."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ def subnet_count(cluster: ClusterRecord) -> int:
 @functools.lru_cache(maxsize=16_384)
 def subnet_number(range_cidr: str, subnet: str) -> int:
     """Return the position of a subnet in the cluster's range, from 0: a node's stable number."""
-    base, own = _network(range_cidr), _network(subnet)
-    offset = int(own.network_address) - int(base.network_address)
-    return offset >> (own.max_prefixlen - own.prefixlen)
+    base, network = _network(range_cidr), _network(subnet)
+    offset = int(network.network_address) - int(base.network_address)
+    return offset >> (network.max_prefixlen - network.prefixlen)
 
 
 def subnet_of(cluster: ClusterRecord, number: int) -> str:

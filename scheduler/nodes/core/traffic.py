@@ -1,7 +1,7 @@
-"""What the cluster's proxies have answered: by service and revision, and how fast each route is.
+"""Aggregates ingress request metrics: totals by service revision, and rates and latency by route.
 
-Nodes report counts that only grow, and start anew with their daemon. What they had counted before
-this term is part of the sums, and of no rate.
+Nodes report cumulative counters that reset when their daemon restarts. Requests counted before this
+leader term are part of the totals, but not of any rate.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ RATES_OVER_S: Final = 60.0
 RATES_EVERY_S: Final = 2.0  # as often as nodes report
 SLICE_S: Final = 5.0
 ENTRIES_MAX: Final = 20_000  # pairs of route and task of one node; tasks; services
-REVISIONS_MAX: Final = 16  # of one service: those that were updated from are history
+REVISIONS_MAX: Final = 16  # per service; older ones no longer matter
 
 RouteKey: TypeAlias = tuple[ServiceKey, str]
 
@@ -48,25 +48,25 @@ class Tally:
         )
 
     def percentile_s(self, percent: float) -> float:
-        """Return how long so many per cent of the requests took at most; 0: there are none."""
-        left, below_s = self.requests * percent / 100, 0.0
-        for limit_s, count in zip(DURATIONS_S, self.durations, strict=False):
-            if left <= count and count:
-                # The last class has no end: all that is known is that it took longer.
-                is_last = limit_s == DURATIONS_S[-1]
-                return below_s if is_last else below_s + (limit_s - below_s) * left / count
-            left, below_s = left - count, limit_s
+        """Return a percentile of request duration; 0 if there are no requests."""
+        remaining, below_s = self.requests * percent / 100, 0.0
+        for bound_s, count in zip(DURATIONS_S, self.durations, strict=False):
+            if remaining <= count and count:
+                # The last bucket has no upper bound, so report its lower bound.
+                is_last = bound_s == DURATIONS_S[-1]
+                return below_s if is_last else below_s + (bound_s - below_s) * remaining / count
+            remaining, below_s = remaining - count, bound_s
         return 0.0
 
 
 @dataclass(frozen=True, slots=True)
 class TrafficRates:
-    """What was answered within `passed_s`.
+    """The requests served within a time window.
 
     Attributes:
         routes: By service and URL.
-        tasks: Numbers of requests by the task that answered.
-        passed_s: The time that they are of; 0: nothing is known yet.
+        tasks: Request counts by the task that served them.
+        passed_s: The length of the window; 0: no data yet.
     """
 
     routes: Mapping[RouteKey, Tally] = field(default_factory=dict)
@@ -74,17 +74,17 @@ class TrafficRates:
     passed_s: float = 0.0
 
     def per_s(self, count: int) -> float:
-        """Return a number of requests as so many a second."""
+        """Convert a request count to requests per second."""
         return count / self.passed_s if self.passed_s else 0.0
 
     def of_service(self, service: ServiceKey) -> float:
-        """Return the requests a second to all routes of a service."""
-        found = (each.requests for (key, _), each in self.routes.items() if key == service)
-        return self.per_s(sum(found))
+        """Return the requests per second over all routes of a service."""
+        counts = (tally.requests for (key, _), tally in self.routes.items() if key == service)
+        return self.per_s(sum(counts))
 
 
 @dataclass(frozen=True, slots=True)
-class _Slice:
+class _Bucket:
     """What was reported within `SLICE_S`."""
 
     began_s: float
@@ -93,17 +93,17 @@ class _Slice:
 
 
 class Traffic:
-    """The counts of one term."""
+    """The ingress request counts of one leader term."""
 
     def __init__(self) -> None:
-        """Know nothing yet."""
+        """Start with no counts."""
         self._reported: dict[NodeId, dict[tuple[str, TaskId | None], Tally]] = {}
         self._revisions: dict[TaskId, ServiceRevision] = {}
-        self._unknown: dict[TaskId, tuple[ServiceKey, RequestCounts]] = {}
+        self._counts_without_revision: dict[TaskId, tuple[ServiceKey, RequestCounts]] = {}
         self._sums: dict[ServiceKey, dict[ServiceRevision, RequestCounts]] = {}
         self._view: Mapping[ServiceKey, Mapping[ServiceRevision, RequestCounts]] | None = None
         self._since_s: float | None = None
-        self._slices: deque[_Slice] = deque()
+        self._buckets: deque[_Bucket] = deque()
         self._rates = TrafficRates()
         self._rates_at_s = 0.0
 
@@ -112,48 +112,52 @@ class Traffic:
         self._since_s = now_s if self._since_s is None else self._since_s
         is_first = node_id not in self._reported  # it begins with all that it has counted
         known = self._reported.setdefault(node_id, {})
-        for each in routes:
-            now = Tally(
-                each.requests, each.errors, each.durations, each.silent_errors, each.client_errors
+        for route in routes:
+            total = Tally(
+                route.requests,
+                route.errors,
+                route.durations,
+                route.silent_errors,
+                route.client_errors,
             )
-            before = known.pop((each.url, each.task_id), Tally())
-            known[each.url, each.task_id] = now
-            _limit(known, ENTRIES_MAX)
-            new = now.plus(before, -1) if now.requests >= before.requests else now
+            before = known.pop((route.url, route.task_id), Tally())
+            known[route.url, route.task_id] = total
+            _evict_oldest(known, ENTRIES_MAX)
+            delta = total.plus(before, -1) if total.requests >= before.requests else total
             if not is_first:
-                self._note(each, new, now_s)
-            if each.task_id is not None:
-                errors = new.errors + new.silent_errors
-                counts = RequestCounts(new.requests, errors, new.client_errors)
-                self._count(each.service, each.task_id, counts)
+                self._add_to_bucket(route, delta, now_s)
+            if route.task_id is not None:
+                errors = delta.errors + delta.silent_errors
+                counts = RequestCounts(delta.requests, errors, delta.client_errors)
+                self._count(route.service, route.task_id, counts)
 
     def learn(self, find: Callable[[TaskId], AssignedTask | None]) -> None:
         """Find the revisions of tasks that answer requests; `find` returns an assigned task."""
-        for task_id, (service, counts) in list(self._unknown.items()):
-            found = find(task_id)
-            if found is not None:
-                del self._unknown[task_id]
-                self._revisions[task_id] = found.task.service_revision
-                _limit(self._revisions, ENTRIES_MAX)  # whoever answers again is found again
+        for task_id, (service, counts) in list(self._counts_without_revision.items()):
+            assigned = find(task_id)
+            if assigned is not None:
+                del self._counts_without_revision[task_id]
+                self._revisions[task_id] = assigned.task.service_revision
+                _evict_oldest(self._revisions, ENTRIES_MAX)  # an evicted task is looked up again
                 self._count(service, task_id, counts)
 
     def by_revision(self) -> Mapping[ServiceKey, Mapping[ServiceRevision, RequestCounts]]:
         """Return the sums over all nodes."""
         if self._view is None:
-            self._view = {service: dict(found) for service, found in self._sums.items()}
+            self._view = {service: dict(sums) for service, sums in self._sums.items()}
         return self._view
 
     def rates(self, now_s: float) -> TrafficRates:
-        """Return what was answered in the last `RATES_OVER_S`, or since there are reports."""
+        """Return the requests of the last `RATES_OVER_S`, or since the first report."""
         if self._since_s is None or now_s - self._rates_at_s < RATES_EVERY_S:
             return self._rates
-        while self._slices and now_s - self._slices[0].began_s > RATES_OVER_S:
-            self._slices.popleft()
+        while self._buckets and now_s - self._buckets[0].began_s > RATES_OVER_S:
+            self._buckets.popleft()
         routes: dict[RouteKey, Tally] = {}
         tasks: Counter[TaskId] = Counter()
-        for part in self._slices:
-            tasks.update(part.tasks)
-            for key, tally in part.routes.items():
+        for bucket in self._buckets:
+            tasks.update(bucket.tasks)
+            for key, tally in bucket.routes.items():
                 routes[key] = routes[key].plus(tally) if key in routes else tally
         passed_s = min(max(SLICE_S, now_s - self._since_s), RATES_OVER_S)
         self._rates, self._rates_at_s = TrafficRates(routes, tasks, passed_s), now_s
@@ -163,33 +167,33 @@ class Traffic:
         """Forget a node that was removed; what it has counted stays in the sums."""
         self._reported.pop(node_id, None)
 
-    def _note(self, counted: RouteRequests, new: Tally, now_s: float) -> None:
-        """Note requests of now, for rates."""
-        if not self._slices or now_s - self._slices[-1].began_s >= SLICE_S:
-            self._slices.append(_Slice(now_s))
-            while now_s - self._slices[0].began_s > RATES_OVER_S:
-                self._slices.popleft()
-        part, key = self._slices[-1], (counted.service, counted.url)
-        part.routes[key] = part.routes.get(key, Tally()).plus(new)
+    def _add_to_bucket(self, counted: RouteRequests, new: Tally, now_s: float) -> None:
+        """Add new requests to the current time bucket."""
+        if not self._buckets or now_s - self._buckets[-1].began_s >= SLICE_S:
+            self._buckets.append(_Bucket(now_s))
+            while now_s - self._buckets[0].began_s > RATES_OVER_S:
+                self._buckets.popleft()
+        bucket, key = self._buckets[-1], (counted.service, counted.url)
+        bucket.routes[key] = bucket.routes.get(key, Tally()).plus(new)
         if counted.task_id is not None:
-            part.tasks[counted.task_id] += new.requests
+            bucket.tasks[counted.task_id] += new.requests
 
     def _count(self, service: ServiceKey, task_id: TaskId, new: RequestCounts) -> None:
-        """Add to the sums; until the task's revision is known, to what waits for it."""
+        """Add to the totals, or hold the counts until the task's revision is known."""
         revision = self._revisions.get(task_id)
         if revision is not None:
             sums = self._sums.setdefault(service, {})
             sums[revision] = sums.pop(revision, RequestCounts()).plus(new)
-            _limit(sums, REVISIONS_MAX)
-            _limit(self._sums, ENTRIES_MAX)
+            _evict_oldest(sums, REVISIONS_MAX)
+            _evict_oldest(self._sums, ENTRIES_MAX)
             self._view = None
             return
-        _, before = self._unknown.pop(task_id, (service, RequestCounts()))
-        self._unknown[task_id] = service, before.plus(new)
-        _limit(self._unknown, ENTRIES_MAX)
+        _, before = self._counts_without_revision.pop(task_id, (service, RequestCounts()))
+        self._counts_without_revision[task_id] = service, before.plus(new)
+        _evict_oldest(self._counts_without_revision, ENTRIES_MAX)
 
 
-def _limit(entries: dict[Any, Any], count_max: int) -> None:
-    """Drop the entry that was written least lately if there is one too many."""
+def _evict_oldest(entries: dict[Any, Any], count_max: int) -> None:
+    """Drop the least recently written entry if there is one too many."""
     if len(entries) > count_max:
         del entries[next(iter(entries))]
