@@ -1,1 +1,1 @@
-"""Makes this machine a part of a cluster, and takes it out again."""
+"""Manages the local host's cluster membership: preflight checks, init, join and leave."""

@@ -1,4 +1,4 @@
-"""Looks at this machine before `dray init` and `dray join` change anything on it."""
+"""Inspects the host for the preflight checks of `dray init` and `dray join`; changes nothing."""
 
 from __future__ import annotations
 
@@ -38,16 +38,16 @@ __all__ = ["Finding", "default_address", "findings", "report"]
 ENGINE_ANSWERS_S: Final = 5.0
 _NODE_PORTS: Final = (f"{GOSSIP_PORT}/tcp", f"{GOSSIP_PORT}/udp", f"{TUNNEL_PORT}/udp")
 _MANAGER_PORTS: Final = (f"{API_PORT}/tcp", f"{STORE_PORT}/tcp", f"{PEER_PORT}/tcp")
-_RULESET: Final = "dray.node.network.core.table.ruleset"
-_LINKS: Final = {
+_RULESET_MODULE: Final = "dray.node.network.core.table.ruleset"
+_LINK_TYPES: Final = {
     "bridges": "type bridge",
     "veth": "type veth",
     "VXLAN": f"type vxlan id 1 dstport {TUNNEL_PORT}",
 }
 _SIOCGIFADDR: Final = 0x8915
 _TIMEX_LONGS: Final = 64  # more than the kernel's struct timex has
-_MAX_ERROR_AT: Final = 3  # its field maxerror, microseconds
-_UNSYNCHRONISED_US: Final = 16_000_000  # as systemd has it
+_MAXERROR_INDEX: Final = 3  # the field maxerror, in microseconds
+_UNSYNCHRONISED_US: Final = 16_000_000  # the same threshold as systemd's
 
 
 async def findings(
@@ -60,18 +60,18 @@ async def findings(
     is_resumed: bool = False,
     is_new_cluster: bool = True,
 ) -> tuple[Finding, ...]:
-    """Return everything that is missing on this machine, or wrong; nothing is changed.
+    """Return all problems and warnings for this host.
 
     Args:
-        layout: Where the machine keeps what it gets.
-        advertise: Address by which the other machines reach it; see `default_address`.
-        is_manager: Whether it gets an etcd and a scheduler.
-        ranges: The cluster's range and that of its services; none: not known yet.
-        docker_host: Socket of the Docker Engine.
-        is_resumed: Continue an earlier try, whose files and daemons may be there.
-        is_new_cluster: Whether the cluster is made here, so that its ranges can still be chosen.
+        layout: The host's paths.
+        advertise: The address at which other nodes reach it; see `default_address`.
+        is_manager: Whether it will run etcd and a scheduler.
+        ranges: The cluster's container and service ranges; empty if not known yet.
+        docker_host: The Docker Engine's socket.
+        is_resumed: An earlier attempt is being resumed, so its files and daemons may exist.
+        is_new_cluster: Whether the cluster is created here, so that its ranges can still change.
     """
-    ruleset: Any = load_part(_RULESET, "node")
+    ruleset: Any = load_part(_RULESET_MODULE, "node")
     plan = Plan(
         advertise,
         programs=(*PACKAGES, *(("etcd",) if is_manager else ())),
@@ -83,53 +83,55 @@ async def findings(
         data=str(layout.data),
     )
     is_root = os.geteuid() == 0
-    engine = await _engine(docker_host) if is_root else None
-    return needs(await asyncio.to_thread(_machine, layout, plan, engine, is_root=is_root), plan)
+    engine = await _inspect_engine(docker_host) if is_root else None
+    return needs(
+        await asyncio.to_thread(_inspect_host, layout, plan, engine, is_root=is_root), plan
+    )
 
 
 def default_address(root: Path = Path("/")) -> str:
-    """Return the IPv4 address by which others reach this machine; empty: that is not clear."""
+    """Return the IPv4 address of the host's outward interface; empty if that is ambiguous."""
     device = proc.outward_device(_routes(root))
     if device:
-        with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as asking:
+        with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
             request = struct.pack("256s", device.encode()[:15])
-            answer = fcntl.ioctl(asking.fileno(), _SIOCGIFADDR, request)
-            return socket.inet_ntoa(answer[20:24])
+            response = fcntl.ioctl(probe.fileno(), _SIOCGIFADDR, request)
+            return socket.inet_ntoa(response[20:24])
     return ""
 
 
-def _machine(layout: Layout, plan: Plan, engine: Engine | None, *, is_root: bool) -> Machine:
+def _inspect_host(layout: Layout, plan: Plan, engine: Engine | None, *, is_root: bool) -> Machine:
     root = layout.root
-    programs = frozenset(_installed((*plan.programs, "dockerd")))
+    programs = frozenset(_installed_programs((*plan.programs, "dockerd")))
     if not (root / "lib/modules").is_dir():
         programs |= {"modprobe"}  # this kernel has everything built in
-    holders, own = _holders(root, plan)
+    holders, own_ports = _port_owners(root, plan)
     return Machine(
         is_root=is_root,
         os_ids=_os_ids(root),
-        services=_services(root),
+        services=_detect_init_system(root),
         programs=programs,
         etcd_version=_etcd_version() if "etcd" in programs & {*plan.programs} else "",
         lacking_modules=tuple(_lacking_modules("etcd" in plan.programs)),
         python=sys.executable,
         engine=engine,
-        kernel=_kernel(root, programs) if is_root else Kernel(),
+        kernel=_probe_kernel(root, programs) if is_root else Kernel(),
         holders=holders,
-        own_ports=own,
-        addresses=proc.local_addresses(_text(root / "proc/net/fib_trie")),
+        own_ports=own_ports,
+        addresses=proc.local_addresses(_read_text(root / "proc/net/fib_trie")),
         routes=_routes(root),
         free_bytes=_free_bytes(layout.data),
         is_clock_right=_is_clock_right(),
         has_time_service=any((root / "usr/lib/systemd/ntp-units.d").glob("*.list")),
-        closed=_closed(plan.ports),
+        closed=_firewalled_ports(plan.ports),
         cluster_files=tuple(
             str(file) for file in (layout.node_settings, layout.scheduler_settings) if file.exists()
         ),
     )
 
 
-def _text(file: Path) -> str:
-    """Return a file's text; empty if it is not there or not for us."""
+def _read_text(file: Path) -> str:
+    """Return a file's text; empty if it is missing or unreadable."""
     try:
         return file.read_text(errors="replace")
     except OSError:
@@ -137,33 +139,33 @@ def _text(file: Path) -> str:
 
 
 def _routes(root: Path) -> tuple[MachineRoute, ...]:
-    return proc.routes(_text(root / "proc/net/route"))
+    return proc.routes(_read_text(root / "proc/net/route"))
 
 
 def _os_ids(root: Path) -> tuple[str, ...]:
-    text = _text(root / "etc/os-release") or _text(root / "usr/lib/os-release")
-    found = dict(re.findall(r"""^(ID|ID_LIKE)=["']?([^"'\n]*)""", text, re.MULTILINE))
-    return (*found.get("ID", "").split(), *found.get("ID_LIKE", "").split())
+    text = _read_text(root / "etc/os-release") or _read_text(root / "usr/lib/os-release")
+    fields = dict(re.findall(r"""^(ID|ID_LIKE)=["']?([^"'\n]*)""", text, re.MULTILINE))
+    return (*fields.get("ID", "").split(), *fields.get("ID_LIKE", "").split())
 
 
-def _services(root: Path) -> Services:
+def _detect_init_system(root: Path) -> Services:
     if (root / "run/systemd/system").is_dir():
         return Services.SYSTEMD
     return Services.OPENRC if (root / "run/openrc").is_dir() else Services.OTHER
 
 
-def _installed(programs: Iterable[str]) -> Iterator[str]:
+def _installed_programs(programs: Iterable[str]) -> Iterator[str]:
     for program in programs:
-        found = shutil.which(program, path=TOOL_PATH)
+        path = shutil.which(program, path=TOOL_PATH)
         # BusyBox's `ip` prints no JSON, which the node reads.
-        if found and (program == "modprobe" or Path(found).resolve().name != "busybox"):
+        if path and (program == "modprobe" or Path(path).resolve().name != "busybox"):
             yield program
 
 
 def _etcd_version() -> str:
     with contextlib.suppress(DrayError):
-        if found := re.search(r"etcd Version: (\S+)", run_tool("etcd", "--version")):
-            return found[1]
+        if matched := re.search(r"etcd Version: (\S+)", run_tool("etcd", "--version")):
+            return matched[1]
     return ""
 
 
@@ -175,9 +177,9 @@ def _lacking_modules(is_manager: bool) -> Iterator[str]:
     except importlib.metadata.PackageNotFoundError:  # a checkout that was not installed
         return
     for text in dict.fromkeys(
-        each.partition(";")[0].strip()
-        for each in required
-        if re.search(rf"""extra == ["']({extras})["']""", each)
+        requirement.partition(";")[0].strip()
+        for requirement in required
+        if re.search(rf"""extra == ["']({extras})["']""", requirement)
     ):
         try:
             importlib.metadata.distribution(re.split(r"[^\w.-]", text)[0])
@@ -185,8 +187,8 @@ def _lacking_modules(is_manager: bool) -> Iterator[str]:
             yield text
 
 
-async def _engine(docker_host: str) -> Engine:
-    """Ask the Docker Engine what it is."""
+async def _inspect_engine(docker_host: str) -> Engine:
+    """Query the Docker Engine's state and `/info`."""
     path = Path(docker_host.removeprefix("unix://"))
     try:
         async with asyncio.timeout(ENGINE_ANSWERS_S):
@@ -202,36 +204,38 @@ async def _engine(docker_host: str) -> Engine:
         return Engine(EngineState.UNFIT, f"what answers on {path} is not a Docker Engine")
     keeps = await asyncio.to_thread(is_forwarding_kept)
     # `live_restore` switches that on, and says so if it cannot.
-    later = restart_problems({**info, "LiveRestoreEnabled": True}, keeps_forwarding=keeps)
-    return Engine(EngineState.ANSWERS, info=info, later=tuple(later))
+    restart_risks = restart_problems({**info, "LiveRestoreEnabled": True}, keeps_forwarding=keeps)
+    return Engine(EngineState.ANSWERS, info=info, later=tuple(restart_risks))
 
 
-def _kernel(root: Path, programs: frozenset[str]) -> Kernel:
-    """Try what the node will do, each in a network namespace that ends with the trial."""
+def _probe_kernel(root: Path, programs: frozenset[str]) -> Kernel:
+    """Test the kernel features that the node needs, each in a temporary network namespace."""
     release = os.uname().release
     modules = root / "lib/modules"
     is_replaced = modules.is_dir() and not (modules / release).exists()
-    if refusal := _refused("true"):
+    if refusal := _try_in_namespace("true"):
         return Kernel(release, refusal=refusal)
-    lacks = []
+    missing = []
     if "ip" in programs:
-        for what, kind in _LINKS.items():
-            if said := _refused("ip", "link", "add", "try", *kind.split()):
-                lacks.append(f"{what} ({said})")
-    if "nft" in programs and (said := _refused("nft", "-f", "-", text=_rules())):
-        lacks.append(f"what dray's nftables rules use ({said})")
-    if "iptables" in programs and (said := _refused("iptables", "-S")):
-        lacks.append(f"iptables' tables ({said})")
+        for what, kind in _LINK_TYPES.items():
+            if problem := _try_in_namespace("ip", "link", "add", "try", *kind.split()):
+                missing.append(f"{what} ({problem})")
+    if "nft" in programs and (
+        problem := _try_in_namespace("nft", "-f", "-", text=_sample_nft_rules())
+    ):
+        missing.append(f"what dray's nftables rules use ({problem})")
+    if "iptables" in programs and (problem := _try_in_namespace("iptables", "-S")):
+        missing.append(f"iptables' tables ({problem})")
     if not (root / "proc/sys/net/bridge/bridge-nf-call-iptables").exists():
         try:
-            run_tool("modprobe", "-D", "br_netfilter")  # only says what it would load
+            run_tool("modprobe", "-D", "br_netfilter")  # a dry run
         except DrayError:
-            lacks.append("the module br_netfilter")
-    return Kernel(release, tuple(lacks), is_replaced=is_replaced)
+            missing.append("the module br_netfilter")
+    return Kernel(release, tuple(missing), is_replaced=is_replaced)
 
 
-def _refused(*argv: str, text: str = "") -> str:
-    """Return why a command fails in a network namespace of its own; empty: it works."""
+def _try_in_namespace(*argv: str, text: str = "") -> str:
+    """Run a command in a new network namespace; return its error, or "" on success."""
     command = ("unshare", "--net", *argv)
     try:
         run_tool(*command, text=text)
@@ -240,75 +244,75 @@ def _refused(*argv: str, text: str = "") -> str:
     return ""
 
 
-def _rules() -> str:
+def _sample_nft_rules() -> str:
     """Return nftables rules with every expression that the node uses."""
-    ruleset: Any = load_part(_RULESET, "node")
+    ruleset: Any = load_part(_RULESET_MODULE, "node")
     lines: list[str] = ruleset.skeleton(
         ruleset.Layout("10.192.0.0/23", "10.192.0.0/11", "10.224.0.0/16")
     )
-    for place in range(2):
-        lines += ruleset.place_structure("vip", place)
+    for position in range(2):
+        lines += ruleset.place_structure("vip", position)
     for is_sticky in (False, True):
         lines += ruleset.pick_structure("vip", 2, is_sticky=is_sticky)
     return "\n".join(lines) + "\n"
 
 
-def _holders(root: Path, plan: Plan) -> tuple[dict[str, str], frozenset[str]]:
-    """Return who has each of the ports that are taken, and those that dray's own daemons have."""
+def _port_owners(root: Path, plan: Plan) -> tuple[dict[str, str], frozenset[str]]:
+    """Return the owner of each needed port that is in use, and the ports that dray holds."""
     taken = {
         bound.inode: bound.port
         for protocol in ("tcp", "udp")
         for version in ("", "6")
-        for bound in proc.bound_ports(_text(root / f"proc/net/{protocol}{version}"), protocol)
+        for bound in proc.bound_ports(_read_text(root / f"proc/net/{protocol}{version}"), protocol)
         if bound.port in plan.ports
     }
     if any((root / "sys/class/net" / name).exists() for name in plan.own_interfaces):
-        # The tunnel's port belongs to the kernel. The node takes a tunnel over that is there.
+        # The kernel owns the tunnel's port, and the node adopts an existing tunnel.
         taken = {inode: port for inode, port in taken.items() if port != f"{TUNNEL_PORT}/udp"}
-    holders, own = dict.fromkeys(taken.values(), ""), set()
+    holders, own_ports = dict.fromkeys(taken.values(), ""), set()
     if taken:
         for process, inode in _socket_owners(root, taken):
-            argv = _text(process / "cmdline").split("\0")[:-1]
-            name = proc.program_name(argv) or _text(process / "comm").strip()
+            argv = _read_text(process / "cmdline").split("\0")[:-1]
+            name = proc.program_name(argv) or _read_text(process / "comm").strip()
             holders[taken[inode]] = f"{name} (process {process.name})"
             if name.startswith("dray"):
-                own.add(taken[inode])
-    return holders, frozenset(own)
+                own_ports.add(taken[inode])
+    return holders, frozenset(own_ports)
 
 
 def _socket_owners(root: Path, inodes: Mapping[int, str]) -> Iterator[tuple[Path, int]]:
-    """Yield each process that has one of these sockets, with the socket's number."""
+    """Yield each process that holds one of these sockets, with the socket's inode."""
     links = {f"socket:[{inode}]": inode for inode in inodes}
     for process in (root / "proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):  # it ended, or is not ours to look at
+        with contextlib.suppress(OSError):  # it exited, or access is denied
             for descriptor in (process / "fd").iterdir():
                 with contextlib.suppress(OSError):
                     if (inode := links.get(os.readlink(descriptor))) is not None:
                         yield process, inode
 
 
-def _free_bytes(folder: Path) -> int | None:
-    """Return the room on the disk that a folder is on, or will be."""
-    for each in (folder, *folder.parents):
+def _free_bytes(directory: Path) -> int | None:
+    """Return the free space on the file system that holds, or will hold, a directory."""
+    for candidate in (directory, *directory.parents):
         with contextlib.suppress(OSError):
-            return shutil.disk_usage(each).free
+            return shutil.disk_usage(candidate).free
     return None
 
 
 def _is_clock_right() -> bool | None:
-    """Return whether a time service keeps the clock, as the kernel knows it; None: unknown."""
-    state = (ctypes.c_long * _TIMEX_LONGS)()  # zeros: only look
+    """Return whether the kernel considers its clock synchronized; None if unknown."""
+    state = (ctypes.c_long * _TIMEX_LONGS)()  # all zeros: read only
     try:
-        asked = ctypes.CDLL(None).adjtimex(state)
+        result = ctypes.CDLL(None).adjtimex(state)
     except (OSError, AttributeError):
         return None
-    return None if asked < 0 else state[_MAX_ERROR_AT] < _UNSYNCHRONISED_US
+    return None if result < 0 else state[_MAXERROR_INDEX] < _UNSYNCHRONISED_US
 
 
-def _closed(ports: Sequence[str]) -> dict[str, tuple[str, ...]]:
+def _firewalled_ports(ports: Sequence[str]) -> dict[str, tuple[str, ...]]:
     """Return, for each active firewall tool, the ports that it does not open."""
-    found = {}
+    closed = {}
     for tool in active_tools():
         with contextlib.suppress(DrayError):
-            found[tool] = closed_ports(ports, tool, listed_ports(tool))
-    return found
+            closed[tool] = closed_ports(ports, tool, listed_ports(tool))
+    return closed

@@ -1,4 +1,4 @@
-"""Keeps commands on a copy of a node's disk from acting in the name of the original."""
+"""Keeps commands on a cloned host (a copy of a node's disk) from acting as the original node."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ __all__ = ["find_original", "refuse_copy", "take_over"]
 
 
 async def find_original(layout: Layout) -> str:
-    """Return the address of the node of which this host is a copy; empty: it is none."""
+    """Return the address of the node that this host was cloned from; empty if not a clone."""
     node, host = await asyncio.to_thread(_read, layout)
     if host is None:
         return ""

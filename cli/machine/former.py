@@ -1,4 +1,4 @@
-"""Looks how this machine takes part in a cluster that has an etcd of its own."""
+"""Reads this host's membership in an external-etcd cluster, for migrating it with `dray secure`."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ __all__ = ["Former", "check_movable", "former_node", "former_scheduler"]
 
 @dataclass(frozen=True, slots=True)
 class Former:
-    """This machine's node in such a cluster.
+    """This host's node in a cluster with an external etcd.
 
     Attributes:
-        name: Its name there.
-        address: Where the others reach it.
-        docker_host: Socket of its Docker Engine.
-        schedulers: Those that it knows.
-        data: Folder of the node's files.
+        name: The node's name.
+        address: Its advertise address.
+        docker_host: Its Docker Engine's socket.
+        schedulers: The schedulers that it knows.
+        data: The node's data directory.
     """
 
     name: str
@@ -50,8 +50,8 @@ def former_node(layout: Layout) -> Former | None:
     )
     files = settings.tls_files
     unfinished = layout.settings / "unfinished"  # as `Steps.begin` writes it
-    is_broken_off = unfinished.is_file() and unfinished.read_text() == "dray secure\n"
-    if files is not None and files.cert == layout.identity.cert and not is_broken_off:
+    is_interrupted = unfinished.is_file() and unfinished.read_text() == "dray secure\n"
+    if files is not None and files.cert == layout.identity.cert and not is_interrupted:
         return None
     disk: Any = load_part("dray.node.agent.disk.data_folder", "node").Disk(settings.data_dir)
     config = disk.read_config()
@@ -83,7 +83,7 @@ def former_scheduler(layout: Layout) -> Any:
 
 
 def check_movable(former: Former, layout: Layout, host: HostPort | None = None) -> None:
-    """Refuse a machine whose node cannot go on in the cluster with certificates.
+    """Refuse a host whose node cannot migrate to the cluster with certificates.
 
     Args:
         former: Its node.
@@ -93,7 +93,7 @@ def check_movable(former: Former, layout: Layout, host: HostPort | None = None) 
     Raises:
         FailedPrecondition: The message says why.
     """
-    if host is not None and host.host not in {each.host for each in former.schedulers}:
+    if host is not None and host.host not in {scheduler.host for scheduler in former.schedulers}:
         raise FailedPrecondition(
             f"this machine belongs to a cluster, and {host.host} is not one of its schedulers",
             hint=(

@@ -1,4 +1,4 @@
-"""Where a machine of a cluster keeps its settings, certificates and data."""
+"""Defines the paths where a host keeps dray's settings, certificates and data."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ __all__ = ["Layout"]
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The paths of one machine.
+    """The paths of one host.
 
     Attributes:
-        root: The machine's root folder; another one in tests.
+        root: The root directory; tests use another one.
     """
 
     root: Path = Path("/")
 
     @property
     def settings(self) -> Path:
-        """Folder of the settings, which the daemons read by themselves."""
+        """The directory of the daemons' settings files."""
         return self.root / "etc/dray"
 
     @property
@@ -42,43 +42,43 @@ class Layout:
 
     @property
     def data(self) -> Path:
-        """Folder of everything that dray keeps."""
+        """The directory of all persistent state."""
         return self.root / "var/lib/dray"
 
     @property
     def logs(self) -> Path:
-        """Folder of the logs of what `dray run` runs; under systemd they are in the journal."""
+        """The log directory of `dray run`'s daemons; under systemd they log to the journal."""
         return self.data / "log"
 
     @property
     def node_data(self) -> Path:
-        """Folder of the node daemon, with the node's id."""
+        """The node daemon's data directory, which holds the node's id."""
         return self.data / "node"
 
     @property
     def identity(self) -> TlsFiles:
-        """The machine's certificate as a node."""
-        folder = self.data / "identity"
-        return TlsFiles(folder / "cert.pem", folder / "key.pem", folder / "ca.pem")
+        """The node's certificate, key and CA files."""
+        directory = self.data / "identity"
+        return TlsFiles(directory / "cert.pem", directory / "key.pem", directory / "ca.pem")
 
     @property
     def manager(self) -> Path:
-        """Folder of a manager's keys and of etcd's data; root alone may read it."""
+        """The directory of a manager's keys and etcd data; only root may read it."""
         return self.data / "manager"
 
     @property
     def secrets_key(self) -> Path:
-        """Key that secrets and the cluster's authority are sealed with."""
+        """The key that encrypts secrets and the cluster's CA in etcd."""
         return self.manager / "secrets.key"
 
     @property
     def store_authority_key(self) -> Path:
-        """Private key of the store's authority."""
+        """The private key of etcd's CA."""
         return self.manager / "store-ca.key"
 
     @property
     def store_identity(self) -> TlsFiles:
-        """Certificate of this machine's etcd, and of its scheduler at etcd."""
+        """The certificate of the local etcd, which the scheduler also uses as its etcd client."""
         names = ("store.pem", "store.key", "store-ca.pem")
         cert, key, ca = (self.manager / name for name in names)
         return TlsFiles(cert, key, ca)
@@ -90,5 +90,5 @@ class Layout:
 
     @property
     def backups(self) -> Path:
-        """Folder of the daily backups, unless the scheduler's settings name another one."""
+        """The directory of the daily backups, unless the scheduler's settings name another."""
         return self.manager / "backups"

@@ -1,9 +1,9 @@
-"""Takes this machine out of its cluster, step by step.
+"""Runs the steps of `dray leave`, which removes this host from its cluster.
 
-    look ─▶ drain, remove from the registry ─▶ store ─▶ end the daemons ─▶ clean up ─▶ files
+    check ─▶ drain, remove the node ─▶ leave etcd ─▶ stop daemons ─▶ clean up ─▶ remove files
 
-Every step finds what an earlier run has done, so the whole may be repeated after any failure. Files
-go last: they say what is left to do.
+Every step is idempotent, so the command can be retried after any failure. Files are removed last,
+because they record what is left to do.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _FORCE: Final = "--force leaves anyway"
 
 
 class Registry(Protocol):
-    """This machine's node, as its cluster has it."""
+    """The operations on this host's node in the cluster's registry."""
 
     async def stays(self) -> str:
         """Return which tasks could not move away, as a sentence; empty: all can."""
@@ -48,17 +48,17 @@ class Registry(Protocol):
 
 
 class Store(Protocol):
-    """The cluster's etcd, of which a manager runs a server."""
+    """This manager's membership in the cluster's etcd."""
 
     async def obstacle(self) -> str:
         """Return why the cluster would not survive without this server; empty: it would."""
 
     async def leave(self) -> None:
-        """Take this machine's server out; it may be out already."""
+        """Remove the local etcd member; it may be removed already."""
 
 
 class CleanedUp(Protocol):
-    """What `dray.node.cleanup` has done."""
+    """The result of `dray.node.cleanup`."""
 
     @property
     def containers(self) -> int:
@@ -75,17 +75,16 @@ class CleanedUp(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """What acts on the machine and its cluster.
+    """The operations that `leave` performs on the host and its cluster.
 
     Attributes:
-        registry: None: nobody can be asked, or the machine has no node.
-        store: None: the machine runs no etcd for its cluster.
-        stop: Ends one of its daemons for good; it may never have been there.
+        registry: None if the cluster is unreachable or the host has no node.
+        store: None if the host runs no etcd member.
+        stop: Stops and disables a daemon, which may not exist.
         clean_up: Removes containers and their network.
-        put_back: Undoes what was changed in the Docker Engine's settings; returns why it could not,
-            or an empty text.
+        put_back: Restores the Docker Engine's settings; returns why it could not, or "".
         remove_files: Removes settings, certificates and data; blocks.
-        say: Tells the person of progress.
+        say: Prints progress.
     """
 
     registry: Registry | None
@@ -99,12 +98,11 @@ class Parts:
 
 @dataclass(frozen=True, slots=True)
 class Wishes:
-    """How the machine leaves.
+    """The options of `dray leave`.
 
     Attributes:
-        is_forced: Whether it leaves although tasks or the cluster lose something; nothing is
-            waited for then.
-        timeout_s: How long tasks get to move away.
+        is_forced: Leave without checks or waiting, even if tasks or the cluster lose something.
+        timeout_s: How long to wait for tasks to move away.
     """
 
     is_forced: bool = False
@@ -112,7 +110,7 @@ class Wishes:
 
 
 async def check(parts: Parts) -> None:
-    """Look whether tasks and the cluster can do without this machine.
+    """Check that the tasks and the cluster can do without this host.
 
     Raises:
         FailedPrecondition: They cannot.
@@ -138,18 +136,18 @@ async def leave(parts: Parts, wishes: Wishes) -> CleanedUp:
     if parts.registry is not None:
         if not wishes.is_forced:
             await parts.registry.drain()
-            await _until_moved(parts.registry, wishes.timeout_s, parts.say)
+            await _wait_until_drained(parts.registry, wishes.timeout_s, parts.say)
         await parts.registry.remove()
     if parts.store is not None:
         await _leave_store(parts.store, parts.say, is_forced=wishes.is_forced)
     for name in _DAEMONS:
         await parts.stop(name)
     parts.say("stopping containers, with their hooks and grace periods")
-    done = await parts.clean_up()
+    result = await parts.clean_up()
     if reason := await parts.put_back():
         parts.say(reason)
     await asyncio.to_thread(parts.remove_files)
-    return done
+    return result
 
 
 async def _leave_store(store: Store, say: Callable[[str], None], *, is_forced: bool) -> None:
@@ -161,34 +159,36 @@ async def _leave_store(store: Store, say: Callable[[str], None], *, is_forced: b
         say(f"etcd still counts this machine as a member: {error.message}")
 
 
-async def _until_moved(registry: Registry, timeout_s: float, say: Callable[[str], None]) -> None:
-    """Wait until no task is left; tell whenever there are fewer.
+async def _wait_until_drained(
+    registry: Registry, timeout_s: float, say: Callable[[str], None]
+) -> None:
+    """Wait until no task is left, reporting each change.
 
     Raises:
         DeadlineExceeded: Some are still there.
     """
-    told = ""
+    last_text = ""
     try:
         async with asyncio.timeout(timeout_s):
             while services := await registry.services():
-                text = _tasks(services)
-                if text != told:
+                text = _describe_tasks(services)
+                if text != last_text:
                     say(f"waiting for {text} to move away")
-                    told = text
+                    last_text = text
                 await asyncio.sleep(LOOK_AGAIN_S)
     except asyncio.CancelledError:
         say("the node stays drained: run the command again, or undo it: `dray node activate`")
         raise
     except TimeoutError:
         raise DeadlineExceeded(
-            f"after {timeout_s:g} s the node still has {told or 'tasks'}; it stays drained",
+            f"after {timeout_s:g} s the node still has {last_text or 'tasks'}; it stays drained",
             hint=(
                 f"`dray explain SERVICE` says why; run the command again to keep waiting; {_FORCE}"
             ),
         ) from None
 
 
-def _tasks(services: Sequence[str]) -> str:
+def _describe_tasks(services: Sequence[str]) -> str:
     """Return how many tasks there are, and whose: "2 tasks (shop/db, shop/web)"."""
     names = sorted(set(services))
     more = f" and {len(names) - SERVICES_SHOWN_MAX} more" if len(names) > SERVICES_SHOWN_MAX else ""

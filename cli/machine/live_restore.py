@@ -1,4 +1,4 @@
-"""Lets containers outlive a restart of the Docker Engine (`live-restore`), and takes that back."""
+"""Turns Docker's `live-restore` on, so that containers survive an engine restart, and off again."""
 
 from __future__ import annotations
 
@@ -19,39 +19,39 @@ from dray.errors import DrayError
 
 __all__ = ["engine_info", "live_restore", "undo_live_restore"]
 
-ENGINE: Final = "dockerd"  # its process
+ENGINE: Final = "dockerd"
 ANSWER_LIMIT_S: Final = 10.0
 LOOK_AGAIN_S: Final = 0.1
-LOOKS_MAX: Final = 100  # until the engine says that it has taken the setting over
+LOOKS_MAX: Final = 100  # until the engine reports the new setting
 
 
 async def live_restore(layout: Layout, docker_host: str = "unix:///run/docker.sock") -> str:
-    """Let containers outlive a restart of the Docker Engine, as far as nobody decided otherwise.
+    """Enable `live-restore`, unless the engine's settings disable it explicitly.
 
     Args:
-        layout: This machine's. It gets what was in the engine's settings before.
+        layout: The host's paths; the previous daemon.json is saved in its data directory.
         docker_host: The engine's socket.
 
     Returns:
-        Why containers will end with the engine, as a sentence; empty: they will not.
+        Why it could not be enabled, as a sentence; empty on success.
 
     Raises:
-        DrayError: The engine does not answer.
+        DrayError: The engine does not respond.
     """
     info = await engine_info(docker_host)
     if info.get("LiveRestoreEnabled"):
         return ""
     if _swarm_state(info) != "inactive":
         return "an engine in Swarm mode cannot have live-restore: `docker swarm leave`"
-    file = await asyncio.to_thread(_settings, layout)
-    before = await asyncio.to_thread(_text, file)
+    file = await asyncio.to_thread(_daemon_json_path, layout)
+    before = await asyncio.to_thread(_read_text, file)
     if reason := obstacle(before or ""):
         return f"{file} {reason}"
     wanted = with_live_restore(before or "")
     if wanted != before:
-        await asyncio.to_thread(_keep, layout, before)
-        await asyncio.to_thread(_write, file, wanted)
-    if await asyncio.to_thread(_reload, layout) and await _has_taken_over(docker_host, True):
+        await asyncio.to_thread(_save_backup, layout, before)
+        await asyncio.to_thread(_replace_file, file, wanted)
+    if await asyncio.to_thread(_reload, layout) and await _wait_until_applied(docker_host, True):
         return ""
     await undo_live_restore(layout, docker_host)  # the engine might refuse to start with it
     return f"the Docker Engine has not applied live-restore from {file}"
@@ -67,29 +67,29 @@ async def undo_live_restore(layout: Layout, docker_host: str = "unix:///run/dock
     Returns:
         Why they stay as they are, as a sentence; empty: they are as they were.
     """
-    file = await asyncio.to_thread(_settings, layout)
-    kept = await asyncio.to_thread(_text, _record(layout))
-    if kept is None:
+    file = await asyncio.to_thread(_daemon_json_path, layout)
+    backup = await asyncio.to_thread(_read_text, _backup_path(layout))
+    if backup is None:
         return ""
-    before: str | None = json.loads(kept)
-    now = await asyncio.to_thread(_text, file)
-    is_ours = is_only_added(before or "", now or "")
+    before: str | None = json.loads(backup)
+    current = await asyncio.to_thread(_read_text, file)
+    is_ours = is_only_added(before or "", current or "")
     if is_ours:
-        # A setting that is missing changes nothing in an engine that runs: it is switched off
-        # first. Otherwise the engine would refuse to join a swarm until its next start.
-        await asyncio.to_thread(_write, file, with_live_restore(before or "", is_on=False))
-        with contextlib.suppress(DrayError):  # one that is away reads the file when it starts
+        # Removing the key has no effect on a running engine, so set it to false first. Otherwise
+        # the engine would refuse to join a swarm until its next start.
+        await asyncio.to_thread(_replace_file, file, with_live_restore(before or "", is_on=False))
+        with contextlib.suppress(DrayError):  # a stopped engine reads the file at startup
             if await asyncio.to_thread(_reload, layout):
-                await _has_taken_over(docker_host, False)
-        await asyncio.to_thread(_write, file, before)
-    await asyncio.to_thread(_record(layout).unlink)
+                await _wait_until_applied(docker_host, False)
+        await asyncio.to_thread(_replace_file, file, before)
+    await asyncio.to_thread(_backup_path(layout).unlink)
     return "" if is_ours else f"{file} has changed since, and is left as it is"
 
 
 async def engine_info(
     docker_host: str, answer_timeout_s: float = ANSWER_LIMIT_S
 ) -> Mapping[str, Any]:
-    """Return what the engine says of itself.
+    """Return the engine's `/info`.
 
     Raises:
         DrayError: It does not answer, or refuses.
@@ -109,7 +109,7 @@ def _swarm_state(info: Mapping[str, Any]) -> str:
     return str(swarm.get("LocalNodeState", "")) if isinstance(swarm, dict) else "inactive"
 
 
-async def _has_taken_over(docker_host: str, is_on: bool) -> bool:
+async def _wait_until_applied(docker_host: str, is_on: bool) -> bool:
     for _ in range(LOOKS_MAX):
         if (await engine_info(docker_host)).get("LiveRestoreEnabled") is is_on:
             return True
@@ -118,33 +118,33 @@ async def _has_taken_over(docker_host: str, is_on: bool) -> bool:
 
 
 def _reload(layout: Layout) -> bool:
-    """Let the engine read its settings again; return whether it was found."""
+    """Send SIGHUP to the engine to reload its settings; return whether it was found."""
     try:
         process_id = int((layout.root / "run/docker.pid").read_text())
         if Path(f"/proc/{process_id}/comm").read_text().strip() != ENGINE:
-            return False  # the file is of an engine that has ended
+            return False  # a stale pid file
         os.kill(process_id, signal.SIGHUP)
     except (OSError, ValueError):
         return False
     return True
 
 
-def _settings(layout: Layout) -> Path:
+def _daemon_json_path(layout: Layout) -> Path:
     return (layout.root / "etc/docker/daemon.json").resolve()
 
 
-def _record(layout: Layout) -> Path:
+def _backup_path(layout: Layout) -> Path:
     """Return where the engine's earlier settings are kept: a JSON text, or null for no file."""
     return layout.data / "daemon.json.before"
 
 
-def _keep(layout: Layout, before: str | None) -> None:
-    record = _record(layout)
+def _save_backup(layout: Layout, before: str | None) -> None:
+    record = _backup_path(layout)
     record.parent.mkdir(parents=True, exist_ok=True)
     record.write_text(json.dumps(before), "utf-8")
 
 
-def _text(file: Path) -> str | None:
+def _read_text(file: Path) -> str | None:
     """Return a file's content to the byte; None: there is none."""
     try:
         return file.read_bytes().decode(errors="surrogateescape")
@@ -152,8 +152,8 @@ def _text(file: Path) -> str | None:
         return None
 
 
-def _write(file: Path, text: str | None) -> None:
-    """Replace a file at once, and keep its permissions; None: remove it."""
+def _replace_file(file: Path, text: str | None) -> None:
+    """Replace a file atomically, keeping its permissions; None removes it."""
     if text is None:
         file.unlink()
         return

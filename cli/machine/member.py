@@ -1,4 +1,4 @@
-"""Looks what this machine is in a cluster that has issued its certificate."""
+"""Reads this host's name, address and cluster id, if it has a cluster-issued certificate."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ __all__ = ["Member", "member_of"]
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """This machine in its cluster; what is not known is empty.
+    """This host's identity in its cluster; unknown fields are empty.
 
     Attributes:
-        name: Its name there.
-        address: IP address at which the others reach it.
-        docker_host: Socket of its Docker Engine.
-        cluster_id: The cluster.
+        name: The node's name.
+        address: Its advertise address.
+        docker_host: Its Docker Engine's socket.
+        cluster_id: The cluster's id.
     """
 
     name: str = ""
@@ -33,10 +33,9 @@ class Member:
 
 
 def member_of(layout: Layout) -> Member:
-    """Return what the machine's node is; without one, what its etcd is, which may be restored.
+    """Return the local node's identity, or else that of the local etcd, as after a restore.
 
-    Nothing is known of a machine that `dray init` or `dray join` has not finished, nor to somebody
-    who is not root.
+    Nothing is known if `dray init` or `dray join` has not finished, or the caller is not root.
 
     Raises:
         DrayError: A setting is wrong, or a file cannot be read.

@@ -1,8 +1,8 @@
-"""What the scripts of packages do to a machine beyond what they ask systemd for.
+"""Implements the hooks that the OS packages run on upgrade and removal, beyond systemd calls.
 
-`python -m dray.cli.machine.packaged restart` after an upgrade, and `stop` before dray is removed,
-let `dray run` restart its daemons, or end them. `complete` adds what a node of a former release
-lacks, and may be repeated.
+`python -m dray.cli.machine.packaged restart` after an upgrade, and `stop` before removal, make
+`dray run` restart or stop its daemons. `complete` adds what a node set up by an older release
+lacks, and is idempotent.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ __all__ = ["main"]
 
 
 async def tell(verb: str, layout: Layout) -> None:
-    """Restart or stop the scheduler and the node, if the machine has them; etcd goes on."""
+    """Restart or stop all daemons that the host has, except etcd."""
     services = Unattended(layout)
     act = {"restart": services.restart, "stop": services.stop}[verb]
     for daemon in daemons_of(layout):
@@ -29,7 +29,7 @@ async def tell(verb: str, layout: Layout) -> None:
 
 
 async def complete(layout: Layout) -> None:
-    """Serve Docker's API on a machine that `dray init` or `dray join` has set up without it."""
+    """Start the Docker API service on a host that was set up without it."""
     if await asyncio.to_thread(layout.node_settings.exists):
         try:
             services = await asyncio.to_thread(services_of_this_machine, layout)
@@ -39,7 +39,7 @@ async def complete(layout: Layout) -> None:
 
 
 def main(arguments: Sequence[str]) -> None:
-    """Do what the first argument says."""
+    """Run the action that the only argument names."""
     (verb,), layout = arguments, Layout()
     asyncio.run(complete(layout) if verb == "complete" else tell(verb, layout))
 

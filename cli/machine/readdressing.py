@@ -1,8 +1,8 @@
-"""Gives this machine its new address in its cluster, while its containers go on.
+"""Changes this host's address in its cluster, or recovers quorum, without stopping containers.
 
-`Readdressing.run` is `dray readdress`, and `recover_quorum` is `dray recover-quorum`. The machine
-keeps its identity as a node. Each step finds what an earlier try has done, so the command may be
-repeated after any failure.
+`Readdressing.run` implements `dray readdress`, and `recover_quorum` implements `dray
+recover-quorum`. The node keeps its identity. Every step is idempotent, so the command can be
+retried after any failure.
 """
 
 from __future__ import annotations
@@ -54,8 +54,8 @@ class Readdressed:
 
 
 @dataclass(frozen=True, slots=True)
-class _Own:
-    """This machine's node, as its files have it."""
+class _LocalNode:
+    """This host's node, as read from its files."""
 
     node_id: str
     cluster_id: str
@@ -65,7 +65,7 @@ class _Own:
 
 
 class Readdressing:
-    """Gives one machine its new address."""
+    """Runs `dray readdress` and `dray recover-quorum` on one host."""
 
     def __init__(
         self,
@@ -74,70 +74,69 @@ class Readdressing:
         say: Callable[[str], None],
         confirms: Callable[[str], bool],
     ) -> None:
-        """Change nothing yet.
+        """Prepare without changing anything.
 
         Args:
-            layout: The machine's paths.
-            services: Its daemons.
-            say: Gets a line for each step, and warnings.
-            confirms: Is told the managers without which this one is to go on, and returns whether
-                the person still wants that.
+            layout: The host's paths.
+            services: Controls its daemons.
+            say: Prints progress and warnings.
+            confirms: Asks the user whether to continue without the managers that it is given.
         """
         self._layout = layout
-        self._confirms = confirms
+        self._confirm = confirms
         self._steps = Steps(layout, services, say)
         self._steps.takes_over = True
 
     async def run(self, host: HostPort | None, address: str, *, is_alone: bool) -> Readdressed:
-        """Give the machine its new address, and wait until its node is ready there.
+        """Switch to the new address, and wait until the node is ready there.
 
         Args:
-            host: A manager where it is now; None: those that this machine knows are asked.
-            address: This machine's IP address; empty: that of its default route.
-            is_alone: Of a manager: go on without the others if none of them runs.
+            host: The current address of a manager; None to try the known ones.
+            address: This host's IP address; empty for that of its default route.
+            is_alone: On a manager, continue without the others if none of them runs.
 
         Raises:
-            FailedPrecondition: The machine is in no cluster, no manager answers, or something is
-                missing here.
-            DrayError: A step failed; the command can be repeated.
+            FailedPrecondition: The host is in no cluster, no manager responds, or a preflight check
+                fails.
+            DrayError: A step failed; the command can be retried.
         """
         steps, layout = self._steps, self._layout
-        own = await asyncio.to_thread(self._own, address)
-        address = await steps.address(own.place)
+        local = await asyncio.to_thread(self._read_local_node, address)
+        address = await steps.address(local.place)
         is_manager = await asyncio.to_thread(layout.store_settings.exists)
         if is_alone and not is_manager:
             raise FailedPrecondition("this machine is not a manager: leave out --alone")
         await steps.check(
-            own.place, address, is_manager=is_manager, ranges=own.ranges, is_new=False
+            local.place, address, is_manager=is_manager, ranges=local.ranges, is_new=False
         )
         tls = await asyncio.to_thread(layout.identity.read)
-        managers = await self._managers(own, host, tls)
+        managers = await self._find_managers(local, host, tls)
         await take_over(layout, managers)
         schedulers = (HostPort(address, API_PORT), *managers) if is_manager else managers
-        known = [str(each) for each in schedulers]
-        if managers and not is_alone:  # at once: others replace the tasks of a silent machine
-            await steps.start_node("readdress", own.place, address, known)
+        known = [str(scheduler) for scheduler in schedulers]
+        if managers and not is_alone:  # first, or the node's tasks would be rescheduled
+            await steps.start_node("readdress", local.place, address, known)
         if is_manager:
-            hosts = [each.host for each in managers]
-            await move_store(steps, address, hosts, is_alone=is_alone, confirms=self._confirms)
+            hosts = [manager.host for manager in managers]
+            await move_store(steps, address, hosts, is_alone=is_alone, confirms=self._confirm)
             await steps.start_scheduler("readdress", address, tls)
         elif not managers:
             raise FailedPrecondition(
-                f"no manager answers at its old address: {', '.join(map(str, own.schedulers))}",
+                f"no manager answers at its old address: {', '.join(map(str, local.schedulers))}",
                 hint="give the current address of one: dray readdress ADDRESS",
             )
-        await steps.start_node("readdress", own.place, address, known)
+        await steps.start_node("readdress", local.place, address, known)
 
         async def is_ready() -> bool:
             async with Client(schedulers, tls=tls, limits=_LIMITS) as client:
-                node = (await client.get_node(own.node_id)).node
+                node = (await client.get_node(local.node_id)).node
             info = None if node is None else node.info
             if node is None or info is None or info.advertise_address != address:
                 return False
             return node.condition is NodeCondition.READY
 
         await steps.until("node", is_ready)
-        return Readdressed(own.place.name, address, own.cluster_id, schedulers)
+        return Readdressed(local.place.name, address, local.cluster_id, schedulers)
 
     async def recover_quorum(self) -> Readdressed:
         """Continue as the only manager, at the same address.
@@ -158,8 +157,8 @@ class Readdressing:
             )
         return await self.run(None, address, is_alone=True)
 
-    def _own(self, address: str) -> _Own:
-        """Return what this machine is in its cluster."""
+    def _read_local_node(self, address: str) -> _LocalNode:
+        """Read the local node's identity and settings."""
         layout = self._layout
         if not layout.node_settings.is_file():
             raise FailedPrecondition("this machine is not in a cluster", hint="dray join")
@@ -182,7 +181,7 @@ class Readdressing:
                 "this machine has not joined its cluster yet", hint="dray join"
             )
         cluster = config.cluster
-        return _Own(
+        return _LocalNode(
             config.record.node_id,
             config.record.cluster_id,
             Place(settings.name, address, settings.docker_host),
@@ -190,12 +189,18 @@ class Readdressing:
             (cluster.range_cidr, cluster.vip_range_cidr),
         )
 
-    async def _managers(self, own: _Own, host: HostPort | None, tls: Tls) -> tuple[HostPort, ...]:
+    async def _find_managers(
+        self, local: _LocalNode, host: HostPort | None, tls: Tls
+    ) -> tuple[HostPort, ...]:
         """Return the other managers that answer."""
         if host is None:
-            others = [each for each in own.schedulers if not _is_here(each.host)]
-            answers = await asyncio.gather(*(_is_ours(each, tls) for each in others))
-            return tuple(each for each, is_ours in zip(others, answers, strict=True) if is_ours)
+            others = [address for address in local.schedulers if not _is_here(address.host)]
+            answers = await asyncio.gather(
+                *(_is_cluster_scheduler(address, tls) for address in others)
+            )
+            return tuple(
+                address for address, is_ours in zip(others, answers, strict=True) if is_ours
+            )
         if _is_here(host.host):
             raise FailedPrecondition(
                 f"{host.host} is this machine: give the address of another manager"
@@ -213,7 +218,7 @@ class Readdressing:
                 return (host,)
 
 
-async def _is_ours(address: HostPort, tls: Tls) -> bool:
+async def _is_cluster_scheduler(address: HostPort, tls: Tls) -> bool:
     try:
         return await asyncio.to_thread(meet, address, tls) is Met.OURS
     except DrayError:
@@ -221,7 +226,7 @@ async def _is_ours(address: HostPort, tls: Tls) -> bool:
 
 
 def _is_here(host: str) -> bool:
-    """Return whether this machine has an address. To bind it says nothing: any may be allowed."""
+    """Return whether an address is local. A test bind proves nothing with `ip_nonlocal_bind`."""
     try:
         address = socket.gethostbyname(host)
     except OSError:

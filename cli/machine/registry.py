@@ -1,4 +1,4 @@
-"""This machine's node in its cluster's registry, through whichever access changes it."""
+"""Drains and removes this host's node for `dray leave`, with whichever credentials permit it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _HAS_CONTAINER: Final = frozenset(
 
 
 class Node(Protocol):
-    """What the node daemon's files say; see `dray.node.cleanup.Former`."""
+    """The node daemon's stored identity and connection settings; see `dray.node.cleanup.Former`."""
 
     @property
     def node_id(self) -> str:
@@ -44,11 +44,11 @@ class Node(Protocol):
 
     @property
     def tls(self) -> TlsFiles | None:
-        """How the daemon proves itself."""
+        """The daemon's TLS files."""
 
     @property
     def is_insecure(self) -> bool:
-        """Whether it does without."""
+        """Whether the daemon connects without TLS."""
 
 
 class ClusterNode:
@@ -75,9 +75,9 @@ class ClusterNode:
         with contextlib.suppress(NotFound):
             tasks = (await self._client.list_tasks(node=self._node_id)).tasks
             return [
-                f"{each.slot.project}/{each.slot.service}"
-                for each in tasks
-                if each.state in _HAS_CONTAINER
+                f"{task.slot.project}/{task.slot.service}"
+                for task in tasks
+                if task.state in _HAS_CONTAINER
             ]
         return ()
 
@@ -89,14 +89,14 @@ class ClusterNode:
 
 @contextlib.asynccontextmanager
 async def access(context: Context, node: Node) -> AsyncIterator[ClusterNode | None]:
-    """Give a node that may be changed; None: nobody answers, or lets us.
+    """Yield a handle for changing the node; None if the cluster is unreachable or refuses.
 
-    The daemon's own way to its cluster is tried first, then the person's.
+    The daemon's credentials are tried first, then the user's.
     """
-    for settings in _ways(context.settings, node) if node.node_id else ():
-        async with contextlib.AsyncExitStack() as held:
+    for settings in _candidate_settings(context.settings, node) if node.node_id else ():
+        async with contextlib.AsyncExitStack() as stack:
             try:
-                client = await held.enter_async_context(
+                client = await stack.enter_async_context(
                     connected(replace(context, settings=settings))
                 )
                 is_ours = await _may_change(client, node)
@@ -108,10 +108,10 @@ async def access(context: Context, node: Node) -> AsyncIterator[ClusterNode | No
     yield None
 
 
-def _ways(own: CliSettings, node: Node) -> Iterator[CliSettings]:
+def _candidate_settings(user_settings: CliSettings, node: Node) -> Iterator[CliSettings]:
     tls = node.tls
     yield replace(
-        own,
+        user_settings,
         hosts=node.schedulers,
         insecure=node.is_insecure,
         tls_cert=None if tls is None else tls.cert,
@@ -120,7 +120,7 @@ def _ways(own: CliSettings, node: Node) -> Iterator[CliSettings]:
         context=None,
         problem=None,
     )
-    yield own
+    yield user_settings
 
 
 async def _may_change(client: Client, node: Node) -> bool:

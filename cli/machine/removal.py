@@ -1,4 +1,4 @@
-"""Finds and removes the files that make this machine a part of a cluster."""
+"""Finds and removes dray's settings, data and systemd units on this host."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ _UNITS: Final = ("node", "docker-api", "scheduler", "etcd")
 
 
 def own_files(layout: Layout) -> list[Path]:
-    """Return the files and folders of a cluster's that are there."""
+    """Return the existing files and directories that belong to dray."""
     units = layout.root / "etc/systemd/system"
-    folders = [layout.data, layout.root / "var/lib/private/dray"]
+    paths = [layout.data, layout.root / "var/lib/private/dray"]
     kinds = ("service", "service.d", "socket", "socket.d")
     names = [name for name in _UNITS if name != "docker-api" or not has_own_api(units)]
-    folders += [units / f"dray-{name}.{kind}" for name in names for kind in kinds]
-    return [path for path in (*folders, layout.settings) if path.exists() or path.is_symlink()]
+    paths += [units / f"dray-{name}.{kind}" for name in names for kind in kinds]
+    return [path for path in (*paths, layout.settings) if path.exists() or path.is_symlink()]
 
 
 def kept_folder(layout: Layout) -> Path:
-    """Return a name that is free, for data that are kept: no later cluster finds them there."""
+    """Return an unused path for data that is kept, where no later cluster will find it."""
     number, kept = 1, layout.data.with_name("dray.kept")
     while kept.exists():
         number += 1
@@ -56,8 +56,8 @@ def _remove(path: Path) -> None:
     if path.is_symlink() or not path.is_dir():
         path.unlink(missing_ok=True)
         return
-    for each in path.iterdir():
-        _remove(each)
+    for child in path.iterdir():
+        _remove(child)
     try:
         path.rmdir()
     except OSError as error:

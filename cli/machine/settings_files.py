@@ -1,4 +1,4 @@
-"""Writes the settings of this machine's daemons, and keeps those that somebody else has added."""
+"""Writes the daemons' settings files, preserving settings that an administrator has added."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from dray.toml_text import decode_toml, parse_toml
 
 __all__ = ["drop_variables", "unit_variables", "write_settings"]
 
-_HEAD: Final = "# Written by `dray {verb}`; `dray {program} run --help` explains the settings.\n"
-# What a daemon of a cluster with an etcd of its own may have, and one of `dray init` must not.
-_OUTDATED: Final = {
+_HEADER: Final = "# Written by `dray {verb}`; `dray {program} run --help` explains the settings.\n"
+# Settings of external-etcd clusters that a cluster created by `dray init` must not have.
+_LEGACY_SETTINGS: Final = {
     "node": frozenset({"insecure"}),
     "scheduler": frozenset(
         {"insecure", "tls_cert", "tls_key", "tls_ca", "etcd_user", "etcd_password"}
@@ -25,7 +25,7 @@ _OUTDATED: Final = {
 
 
 def write_settings(layout: Layout, program: str, verb: str, settings: Mapping[str, Any]) -> bool:
-    """Write the file of a daemon; return whether it has to start again if it runs.
+    """Write a daemon's settings file; return whether a running daemon needs a restart.
 
     Args:
         layout: The machine's paths.
@@ -40,13 +40,13 @@ def write_settings(layout: Layout, program: str, verb: str, settings: Mapping[st
     file = layout.settings / f"{program}.toml"
     old, values = _read_toml(file)
     kept = {
-        name: _written(value)
+        name: _to_writable(value)
         for name, value in values.items()
-        if name not in settings and name not in _OUTDATED[program]
+        if name not in settings and name not in _LEGACY_SETTINGS[program]
     }
-    # Texts and lists are the same in TOML and JSON.
+    # Strings and lists have the same syntax in TOML and JSON.
     lines = [f"{name} = {json.dumps(value)}\n" for name, value in {**settings, **kept}.items()]
-    text = _HEAD.format(verb=verb, program=program) + "".join(lines)
+    text = _HEADER.format(verb=verb, program=program) + "".join(lines)
     write_file(file, text.encode(), 0o644)
     return old not in ("", text)
 
@@ -63,8 +63,8 @@ def drop_variables(layout: Layout, program: str, settings: Iterable[str]) -> boo
         DrayError: The disk is full or broken.
     """
     file = layout.settings / f"{program}.env"
-    names = {f"DRAY_{program}_{name}".upper() for name in {*settings, *_OUTDATED[program]}}
-    lines = _read(file).splitlines(keepends=True)
+    names = {f"DRAY_{program}_{name}".upper() for name in {*settings, *_LEGACY_SETTINGS[program]}}
+    lines = _read_text(file).splitlines(keepends=True)
     kept = [line for line in lines if line.partition("=")[0].strip() not in names]
     if len(kept) == len(lines):
         return False
@@ -77,7 +77,7 @@ def drop_variables(layout: Layout, program: str, settings: Iterable[str]) -> boo
 
 def unit_variables(file: Path) -> dict[str, str]:
     """Return the variables of a unit's `EnvironmentFile`; none without one."""
-    pairs = (line.strip().partition("=") for line in _read(file).splitlines())
+    pairs = (line.strip().partition("=") for line in _read_text(file).splitlines())
     return {
         name.strip(): value.strip().strip("\"'")
         for name, _, value in pairs
@@ -85,7 +85,7 @@ def unit_variables(file: Path) -> dict[str, str]:
     }
 
 
-def _read(file: Path) -> str:
+def _read_text(file: Path) -> str:
     try:
         return file.read_text(errors="replace")
     except FileNotFoundError:
@@ -103,7 +103,7 @@ def _read_toml(file: Path) -> tuple[str, dict[str, Any]]:
         raise FailedPrecondition(f"{file} is not TOML: {error}", hint="correct it first") from error
 
 
-def _written(value: Any) -> Any:
+def _to_writable(value: Any) -> Any:
     """Return a value in a form that JSON and TOML share; a table of labels becomes a list."""
     if isinstance(value, dict):
         return [f"{name}={text}" for name, text in value.items()]

@@ -1,8 +1,8 @@
-"""Makes this machine the first of a cluster, or one more of it.
+"""Bootstraps a cluster on this host, joins one, or migrates one to cluster-issued certificates.
 
-`Setup.init`, `join` and `secure` are `dray init`, `dray join` and `dray secure`. Nothing is changed
-before `checks` has found everything there. After a failure the same command goes on where it ended:
-each step finds what it has made before. Until all is done, a file says so.
+`Setup.init`, `join` and `secure` implement `dray init`, `dray join` and `dray secure`. Nothing is
+changed until the preflight checks pass. Every step is idempotent, so after a failure the same
+command resumes. A marker file exists until the setup is complete.
 """
 
 from __future__ import annotations
@@ -45,18 +45,18 @@ from dray.views import ManagerKeys, TokenKind
 __all__ = ["ADMIN", "Joined", "Made", "Place", "Setup"]
 
 FOLLOWED_WITHIN_S: Final = 180.0
-ADMIN: Final = "admin"  # the first user; `dray user` makes others
+ADMIN: Final = "admin"  # the first user; `dray user` creates others
 
 
 @dataclass(frozen=True, slots=True)
 class Made:
-    """A new cluster, or one that has certificates now.
+    """A cluster that was just created or secured.
 
     Attributes:
         cluster_id: Its id.
-        address: Where this machine is reached.
-        admin: What its first user shows.
-        authority: Key of its authority.
+        address: This host's advertise address.
+        admin: The first user's credentials.
+        authority: The public key of its CA.
     """
 
     cluster_id: str
@@ -67,12 +67,12 @@ class Made:
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """A machine that is in a cluster now.
+    """The result of joining a cluster.
 
     Attributes:
-        name: Its name there.
-        is_manager: It runs a scheduler and an etcd, too.
-        is_renewed: It was in this cluster already, and has a new certificate.
+        name: The node's name.
+        is_manager: It also runs a scheduler and etcd.
+        is_renewed: It was a member already, and only got a new certificate.
     """
 
     name: str
@@ -81,27 +81,27 @@ class Joined:
 
 
 class Setup:
-    """Sets one machine up."""
+    """Runs `dray init`, `dray join` and `dray secure` on one host."""
 
     def __init__(self, layout: Layout, services: Services, say: Callable[[str], None]) -> None:
-        """Change nothing yet; `say` gets a line for each step, and warnings."""
+        """Prepare without changing anything; `say` prints progress and warnings."""
         self._steps = Steps(layout, services, say)
         self._layout = layout
 
     async def init(self, place: Place, ranges: tuple[str | None, str | None, int | None]) -> Made:
-        """Make a cluster whose first manager is this machine.
+        """Create a cluster with this host as its first manager.
 
         Args:
-            place: This machine.
-            ranges: Of containers, of services, and the prefix length of a node's share; None: the
-                default.
+            place: This host's name, address and engine.
+            ranges: The container range, the service range and the prefix length of a node's subnet;
+                None for each default.
 
         Raises:
-            FailedPrecondition: Something is missing here; the message says all of it.
-            DrayError: A step failed; the command can be repeated.
+            FailedPrecondition: Preflight checks failed; the message lists all problems.
+            DrayError: A step failed; the command can be retried.
         """
         init: Any = load_part("dray.scheduler.init", "scheduler")
-        founding: Any = load_part("dray.scheduler.founding", "scheduler")
+        bootstrap: Any = load_part("dray.scheduler.founding", "scheduler")
         steps = self._steps
         wanted = init.ranges_of(*ranges)
         address = await steps.address(place)
@@ -110,7 +110,7 @@ class Setup:
         await steps.begin("init", place)
         store_authority = await asyncio.to_thread(steps.make_keys, address)
         store = await steps.start_first_store(place, address)
-        founded = await founding.found(
+        founded = await bootstrap.found(
             store,
             await asyncio.to_thread(self._layout.store_identity.read),
             secrets_key=await asyncio.to_thread(self._layout.secrets_key.read_bytes),
@@ -122,19 +122,19 @@ class Setup:
         return await self._start("init", place, address, founded)
 
     async def secure(self, former: Former, place: Place) -> Made:
-        """Give a cluster with an etcd of its own certificates, with this machine as first manager.
+        """Migrate an external-etcd cluster to managed etcd and mTLS, with this host as manager.
 
-        Containers go on. The other machines join again.
+        Containers keep running. The other nodes rejoin.
 
         Args:
-            former: This machine in that cluster.
-            place: This machine.
+            former: This host's node in that cluster.
+            place: This host's name, address and engine.
 
         Raises:
-            FailedPrecondition: Something is missing here, or a scheduler does not end.
-            DrayError: A step failed. The cluster goes on as it was, or the command can be repeated.
+            FailedPrecondition: Preflight checks failed, or a scheduler does not stop.
+            DrayError: A step failed. The cluster is unchanged, or the command can be retried.
         """
-        moving: Any = load_part("dray.scheduler.moving", "scheduler")
+        migration: Any = load_part("dray.scheduler.moving", "scheduler")
         steps = self._steps
         steps.takes_over = True
         check_movable(former, self._layout)
@@ -144,7 +144,7 @@ class Setup:
         await steps.begin("secure", place)
         store_authority = await asyncio.to_thread(steps.make_keys, address)
         store = await steps.start_first_store(place, address)
-        target = moving.Target(
+        target = migration.Target(
             store,
             await asyncio.to_thread(self._layout.store_identity.read),
             HostPort(address, API_PORT),
@@ -153,23 +153,23 @@ class Setup:
             ADMIN,
         )
         steps.say("schedulers stop for a moment; containers, restarts and DNS are not affected")
-        founded = await moving.move(scheduler, target)
+        founded = await migration.move(scheduler, target)
         return await self._start("secure", place, address, founded)
 
     async def wait_followed(self, made: Made) -> tuple[str, ...]:
         """Wait until the other machines are there; return the names of those that are not."""
         clock = self._steps.clock
-        began_s, told = clock.monotonic_s(), 0
+        began_s, ready_count = clock.monotonic_s(), 0
         async with Client([HostPort(made.address, API_PORT)], tls=made.admin) as client:
             while True:
-                with contextlib.suppress(Unavailable, DeadlineExceeded):  # etcd gets another server
+                with contextlib.suppress(Unavailable, DeadlineExceeded):  # etcd is adding a member
                     nodes = (await client.list_nodes()).nodes
-                    away = [each for each in nodes if each.condition is not NodeCondition.READY]
-                    if len(nodes) - len(away) != told:
-                        told = len(nodes) - len(away)
-                        self._steps.say(f"{told} of {len(nodes)} machines have certificates")
-                    if not away or clock.monotonic_s() - began_s > FOLLOWED_WITHIN_S:
-                        return tuple(sorted(each.record.name for each in away))
+                    missing = [node for node in nodes if node.condition is not NodeCondition.READY]
+                    if len(nodes) - len(missing) != ready_count:
+                        ready_count = len(nodes) - len(missing)
+                        self._steps.say(f"{ready_count} of {len(nodes)} machines have certificates")
+                    if not missing or clock.monotonic_s() - began_s > FOLLOWED_WITHIN_S:
+                        return tuple(sorted(node.record.name for node in missing))
                 await clock.sleep(1.0)
 
     async def _start(self, verb: str, place: Place, address: str, founded: Any) -> Made:
@@ -182,16 +182,16 @@ class Setup:
         return Made(founded.cluster.cluster_id, address, admin, authority.key.public_key())
 
     async def tokens(self, made: Made) -> tuple[str, str]:
-        """Return a token for workers and one for managers, both good for a day."""
+        """Create a worker token and a manager token, each valid for a day."""
         host = HostPort(made.address, API_PORT)
-        found = []
+        tokens = []
         async with Client([host], tls=made.admin) as client:
             for kind in (TokenKind.WORKER, TokenKind.MANAGER):
                 token = Token.new(made.authority)
-                own = token.own_authority(self._steps.clock.unix_s())
-                await client.create_token(own.pem, kind)
-                found.append(token.text)
-        worker, manager = found
+                token_ca = token.own_authority(self._steps.clock.unix_s())
+                await client.create_token(token_ca.pem, kind)
+                tokens.append(token.text)
+        worker, manager = tokens
         return worker, manager
 
     async def join(
@@ -203,45 +203,45 @@ class Setup:
         is_manager: bool,
         former: Former | None = None,
     ) -> Joined:
-        """Make this machine a part of a cluster, or a worker of it a manager.
+        """Join this host to a cluster, or promote it from worker to manager.
 
         Args:
-            host: Any scheduler of it.
+            host: Any scheduler of the cluster.
             text: The token.
-            place: This machine.
-            is_manager: The person wants a manager.
-            former: This machine in the same cluster, before that had certificates.
+            place: This host's name, address and engine.
+            is_manager: Whether to join as a manager.
+            former: This host's node in the same cluster before `dray secure`.
 
         Raises:
-            FailedPrecondition: Something is missing here, or the token is refused.
-            DrayError: A step failed; the command can be repeated.
+            FailedPrecondition: Preflight checks failed, or the token is rejected.
+            DrayError: A step failed; the command can be retried.
         """
         steps = self._steps
         token = Token.parse(text)
         if former is not None:
             check_movable(former, self._layout, host)
         is_known = await asyncio.to_thread(self._is_member_of, token)
-        own = ""
-        if former is None and not is_known:  # authorities may have been replaced while it was off
-            own = (await asyncio.to_thread(member_of, self._layout)).cluster_id
-        is_here = is_known or bool(own)
+        own_cluster_id = ""
+        if former is None and not is_known:  # the CA may have been rotated while it was off
+            own_cluster_id = (await asyncio.to_thread(member_of, self._layout)).cluster_id
+        is_in_cluster = is_known or bool(own_cluster_id)
         has_scheduler = await asyncio.to_thread(self._layout.scheduler_settings.exists)
-        is_promoted = is_here and is_manager and not has_scheduler
-        admitted, is_back = None, False
-        if is_here and not is_promoted:
-            admitted = await self._enter(host, text, place, own)
-            is_back = is_manager and await self._is_forgotten(place, admitted)
-            if not is_back:
+        is_promoted = is_in_cluster and is_manager and not has_scheduler
+        admitted, is_rejoining = None, False
+        if is_in_cluster and not is_promoted:
+            admitted = await self._redeem_token(host, text, place, own_cluster_id)
+            is_rejoining = is_manager and await self._is_forgotten(place, admitted)
+            if not is_rejoining:
                 await asyncio.to_thread(steps.write_identity, admitted.tls)
                 await steps.services.restart("node")
                 return Joined(admitted.reply.name, is_renewed=True)
-        steps.takes_over = former is not None or is_promoted or is_back
+        steps.takes_over = former is not None or is_promoted or is_rejoining
         address = await steps.address(place)
         await steps.check(place, address, is_manager=is_manager, ranges=())
         if admitted is None:  # a token may be good for one use
-            admitted = await self._enter(host, text, place, own)
+            admitted = await self._redeem_token(host, text, place, own_cluster_id)
         keys = admitted.reply.manager_keys
-        self._compare_token(has_keys=keys is not None, is_manager=is_manager)
+        self._check_token_kind(has_keys=keys is not None, is_manager=is_manager)
         async with Client([host], tls=admitted.tls) as client:
             cluster = (await client.get_cluster_info()).cluster
         assert cluster is not None, "a cluster without a record"
@@ -260,8 +260,8 @@ class Setup:
         await steps.end()
         return Joined(admitted.reply.name, is_manager=is_manager)
 
-    def _compare_token(self, *, has_keys: bool, is_manager: bool) -> None:
-        """Refuse a token for workers if a manager is wanted; tell the opposite."""
+    def _check_token_kind(self, *, has_keys: bool, is_manager: bool) -> None:
+        """Refuse a worker token for a manager; warn about a manager token for a worker."""
         if is_manager and not has_keys:
             raise FailedPrecondition(
                 "this token is for workers", hint="`dray token --manager` creates one for managers"
@@ -272,8 +272,8 @@ class Setup:
                 "--manager to make it one"
             )
 
-    async def _enter(self, host: HostPort, text: str, place: Place, own: str) -> Admitted:
-        """Show the token; `own` is the cluster to which the machine belongs, if any."""
+    async def _redeem_token(self, host: HostPort, text: str, place: Place, own: str) -> Admitted:
+        """Exchange the token for a certificate; `cluster_id` is the host's cluster, if any."""
         node_id = await asyncio.to_thread(self._steps.node_id)
         try:
             return await enter(host, text, node_id=node_id, node_name=place.name, cluster_id=own)
@@ -288,21 +288,21 @@ class Setup:
             ) from error
 
     async def _is_forgotten(self, place: Place, admitted: Admitted) -> bool:
-        """Return whether the etcd of this manager is none of the cluster's any more.
+        """Set this manager's etcd data aside if it is no longer a member; return whether it was.
 
-        So it is after another manager was restored from a backup, and with an authority that the
-        others have forgotten. Its data are set aside: it gets those of the others.
+        That happens after another manager was restored from a backup, or when its CA has been
+        retired. It then replicates the data from the others.
         """
         keys = admitted.reply.manager_keys
         if keys is None:
             return False
         address = await self._steps.address(place)
         signer = await asyncio.to_thread(self._store_signer)
-        tls = await asyncio.to_thread(self._take_keys, keys, address)
+        tls = await asyncio.to_thread(self._install_manager_keys, keys, address)
         urls = ",".join(keys.store_urls)
         name, _ = await asyncio.to_thread(known_as, self._layout)
         if await asyncio.to_thread(is_member, urls, tls, name or place.name):
-            if signer not in ("", signer_id(tls.cert)):  # both still go by the old authority
+            if signer not in ("", signer_id(tls.cert)):  # both still use the old CA
                 await self._steps.services.restart("etcd")
                 await self._steps.services.restart("scheduler")
             return False
@@ -321,8 +321,8 @@ class Setup:
         except (OSError, InvalidRequest):
             return ""
 
-    def _take_keys(self, keys: ManagerKeys, address: str) -> Tls:
-        """Write a manager's keys, and return what it shows to etcd."""
+    def _install_manager_keys(self, keys: ManagerKeys, address: str) -> Tls:
+        """Write a manager's keys, and return its etcd client credentials."""
         layout = self._layout
         layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_file(layout.secrets_key, keys.secrets_key)
@@ -335,10 +335,10 @@ class Setup:
     async def _become_manager(
         self, place: Place, address: str, keys: ManagerKeys, admitted: Admitted
     ) -> None:
-        """Bring this machine's etcd into the others', and start a scheduler."""
+        """Add the local etcd to the cluster's, and start a scheduler."""
 
         def prepare() -> tuple[str, Tls]:
-            tls = self._take_keys(keys, address)
+            tls = self._install_manager_keys(keys, address)
             urls = ",".join(keys.store_urls)
             has_data = holds_data(self._layout)
             return join_store(urls, tls, place.name, address, has_data=has_data), tls
@@ -361,4 +361,4 @@ class Setup:
         except (OSError, ValueError):
             return False
         wanted = point_of(token.authority)
-        return any(point_of(each.public_key()) == wanted for each in known)  # type: ignore[arg-type]
+        return any(point_of(certificate.public_key()) == wanted for certificate in known)  # type: ignore[arg-type]

@@ -1,6 +1,6 @@
-"""What `dray init`, `dray join` and `dray secure` do to a machine, step by step.
+"""Implements the host setup steps that `dray init`, `dray join` and `dray secure` share.
 
-Each step finds what an earlier try has made, so the command may be repeated after any failure.
+Every step is idempotent, so the command can be retried after any failure.
 """
 
 from __future__ import annotations
@@ -46,18 +46,18 @@ __all__ = ["Place", "Steps"]
 KEY_BYTES: Final = 32
 LOOK_AGAIN_S: Final = 0.2
 BROKEN_S: Final = 15.0  # a daemon that is down for so long will not come up by itself
-READY_WITHIN_S: Final = 300.0  # slow disks and emulated processors get their time
+READY_WITHIN_S: Final = 300.0  # generous, for slow disks and emulated CPUs
 _LIMITS: Final = ClientLimits(call_s=3.0, attempt_s=3.0, unreachable_s=3.0)
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """What the person has said about this machine.
+    """The user's options for this host.
 
     Attributes:
-        name: Its name in the cluster.
-        address: IP address at which the others reach it; empty: the one of its default route.
-        docker_host: Socket of its Docker Engine.
+        name: The node's name.
+        address: The IP address to advertise; empty for that of the default route.
+        docker_host: The Docker Engine's socket.
     """
 
     name: str
@@ -66,10 +66,10 @@ class Place:
 
 
 class Steps:
-    """The steps on one machine."""
+    """The setup steps for one host."""
 
     def __init__(self, layout: Layout, services: Services, say: Callable[[str], None]) -> None:
-        """Change nothing yet; `say` gets a line for each step, and warnings."""
+        """Prepare without changing anything; `say` prints progress and warnings."""
         self.layout = layout
         self.services = services
         self.say = say
@@ -103,19 +103,19 @@ class Steps:
         ranges: Sequence[str],
         is_new: bool = True,
     ) -> None:
-        """Look whether everything is there; what may stay as it is is only told.
+        """Run the preflight checks; warnings are only printed.
 
         Args:
-            place: This machine.
-            address: Where the others reach it.
-            is_manager: Whether it gets an etcd and a scheduler.
-            ranges: The cluster's, as far as they are known.
-            is_new: Whether the person may still choose them, and was told of nothing yet.
+            place: This host's options.
+            address: Its advertise address.
+            is_manager: Whether it will run etcd and a scheduler.
+            ranges: The cluster's IP ranges, if known.
+            is_new: Whether the ranges can still be chosen, and warnings have not been printed yet.
 
         Raises:
-            FailedPrecondition: The message says all that is missing.
+            FailedPrecondition: The message lists all problems.
         """
-        found = await findings(
+        problems = await findings(
             self.layout,
             advertise=address,
             is_manager=is_manager,
@@ -124,10 +124,10 @@ class Steps:
             is_resumed=self.takes_over or await asyncio.to_thread(self._is_resumed),
             is_new_cluster=is_new,
         )
-        if any(each.is_fatal for each in found):
-            raise FailedPrecondition(report(found))
-        if found and is_new:
-            self.say(report(found))
+        if any(finding.is_fatal for finding in problems):
+            raise FailedPrecondition(report(problems))
+        if problems and is_new:
+            self.say(report(problems))
         services = self.services
         if isinstance(services, Unattended) and not await services.is_attended():
             raise FailedPrecondition(
@@ -139,7 +139,7 @@ class Steps:
             )
 
     def _is_resumed(self) -> bool:
-        """Return whether an earlier try has begun, or `dray restore`: etcd may run already."""
+        """Return whether an earlier attempt or `dray restore` has run, so etcd may be running."""
         layout = self.layout
         is_member = layout.node_settings.exists() or layout.scheduler_settings.exists()
         return self.unfinished.exists() or (holds_data(layout) and not is_member)
@@ -148,15 +148,15 @@ class Steps:
 
     @property
     def unfinished(self) -> Path:
-        """Exists from the first change to the last."""
+        """The marker file that exists while a setup is in progress."""
         return self.layout.settings / "unfinished"
 
     async def begin(self, verb: str, place: Place) -> None:
-        """Note that the machine is being changed, and let containers outlive their engine."""
+        """Write the marker file, and enable Docker's `live-restore`."""
 
         def begin() -> None:
-            for folder in (self.layout.settings, self.layout.data):
-                folder.mkdir(parents=True, exist_ok=True)
+            for directory in (self.layout.settings, self.layout.data):
+                directory.mkdir(parents=True, exist_ok=True)
             write_file(self.unfinished, f"dray {verb}\n".encode())
 
         await asyncio.to_thread(begin)
@@ -164,11 +164,11 @@ class Steps:
             self.say(f"warning: containers will stop when the Docker Engine restarts: {reason}")
 
     async def end(self) -> None:
-        """Note that all is done."""
+        """Remove the marker file."""
         await asyncio.to_thread(self.unfinished.unlink, missing_ok=True)
 
     def make_keys(self, address: str) -> Authority:
-        """Make what a first manager has, or read what an earlier try has made."""
+        """Create the first manager's keys and etcd CA, or reuse those of an earlier attempt."""
         layout, now_unix_s = self.layout, self.clock.unix_s()
         layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
         if not layout.secrets_key.exists():
@@ -183,22 +183,22 @@ class Steps:
         """Start the first etcd of a cluster, wait until it answers, and return where it does."""
         await self.start_store(store_settings(self.layout, place.name, address))
         store = HostPort(address, STORE_PORT)
-        await self.until("etcd", lambda: _answers(store))
+        await self.until("etcd", lambda: _accepts_connections(store))
         return store
 
     async def start_store(self, settings: str) -> None:
-        """Write etcd's settings and start it; one that runs with others starts again."""
+        """Write etcd's settings and start it; restart it if the settings changed."""
         file = self.layout.store_settings
 
         def write() -> bool:
-            is_other = file.exists() and file.read_text() != settings
+            has_changed = file.exists() and file.read_text() != settings
             write_file(file, settings.encode(), 0o644)
-            return is_other
+            return has_changed
 
         await self._start("etcd", write)
 
     async def start_scheduler(self, verb: str, address: str, tls: Tls) -> None:
-        """Start the scheduler, and wait until it answers to somebody of the cluster."""
+        """Start the scheduler, and wait until it responds to a client with these credentials."""
         layout = self.layout
         store = layout.store_identity
         settings = {
@@ -222,7 +222,7 @@ class Steps:
         await self.until("scheduler", answers)
 
     async def end_scheduler(self) -> None:
-        """End the scheduler of a machine that goes on as a worker, for good."""
+        """Stop and remove the scheduler of a host that continues as a worker."""
         await self.services.stop("scheduler")
 
         def remove() -> None:
@@ -237,15 +237,15 @@ class Steps:
         """Start the node of a cluster's first manager, and wait until it is ready."""
         node_id = await asyncio.to_thread(self.node_id)
         host = HostPort(address, API_PORT)
-        own = await self.first_identity(host, place.name, node_id, authority, admin)
-        await asyncio.to_thread(self.write_identity, own)
+        node_tls = await self.first_identity(host, place.name, node_id, authority, admin)
+        await asyncio.to_thread(self.write_identity, node_tls)
         await self.start_node(verb, place, address, [str(host)])
 
         async def is_ready() -> bool:
             async with Client([host], tls=admin, limits=_LIMITS) as client:
                 nodes = (await client.list_nodes()).nodes
-            own = (each for each in nodes if each.record.node_id == node_id)
-            return any(each.condition is NodeCondition.READY for each in own)
+            matching = (node for node in nodes if node.record.node_id == node_id)
+            return any(node.condition is NodeCondition.READY for node in matching)
 
         await self.until("node", is_ready)
 
@@ -262,12 +262,12 @@ class Steps:
             DrayError: The scheduler does not answer.
         """
         async with Client([host], tls=admin, limits=_LIMITS) as client:
-            known = {each.record.node_id for each in (await client.list_nodes()).nodes}
+            known = {node.record.node_id for node in (await client.list_nodes()).nodes}
             if not known or node_id in known:
                 return self.issued(authority, Identity(IdentityKind.NODE, node_id))
             token = Token.new(authority.key.public_key())
-            own = token.own_authority(self.clock.unix_s())
-            await client.create_token(own.pem, TokenKind.WORKER, uses_max=1)
+            token_ca = token.own_authority(self.clock.unix_s())
+            await client.create_token(token_ca.pem, TokenKind.WORKER, uses_max=1)
         return (await enter(host, token.text, node_id=node_id, node_name=name)).tls
 
     async def start_node(
@@ -275,14 +275,14 @@ class Steps:
     ) -> None:
         """Start the node, with the certificate that this machine has."""
         layout = self.layout
-        own = layout.identity
+        identity = layout.identity
         settings = {
             "scheduler": list(schedulers),
             "name": place.name,
             "advertise": address,
-            "tls_cert": str(own.cert),
-            "tls_key": str(own.key),
-            "tls_ca": str(own.ca),
+            "tls_cert": str(identity.cert),
+            "tls_key": str(identity.key),
+            "tls_ca": str(identity.ca),
             "docker_host": place.docker_host,
             "data_dir": str(layout.node_data),
         }
@@ -302,39 +302,38 @@ class Steps:
 
     async def _start_program(self, name: str, verb: str, settings: Mapping[str, Any]) -> bool:
         def write() -> bool:
-            is_other = write_settings(self.layout, name, verb, settings)
+            has_changed = write_settings(self.layout, name, verb, settings)
             # Variables would win over the file.
-            return (self.takes_over and drop_variables(self.layout, name, settings)) or is_other
+            return (self.takes_over and drop_variables(self.layout, name, settings)) or has_changed
 
         return await self._start(name, write)
 
     async def _start(self, name: str, write: Callable[[], bool]) -> bool:
-        """Write a daemon's settings and start it; if they are others, one that runs starts again.
+        """Write a daemon's settings, start it, and restart it if they changed; return if they did.
 
-        Returns whether they are.
-
-        A file says so from before they are written until then: who repeats a command that was
-        broken off in between finds the settings as they are to be, and a daemon with older ones.
+        A marker file covers the time from the write to the restart. Without it, the retry of an
+        interrupted command would find the new settings and leave the daemon running with the old
+        ones.
         """
         outdated = self.layout.settings / f"{name}.outdated"
 
         def change() -> bool:
-            was_broken_off = outdated.exists()
+            was_interrupted = outdated.exists()
             outdated.parent.mkdir(parents=True, exist_ok=True)
             outdated.touch()
-            return write() or was_broken_off
+            return write() or was_interrupted
 
-        is_other = await asyncio.to_thread(change)
+        has_changed = await asyncio.to_thread(change)
         await self.services.start(name)
-        if is_other:
+        if has_changed:
             await self.services.restart(name)
         await asyncio.to_thread(outdated.unlink, missing_ok=True)
-        return is_other
+        return has_changed
 
     async def until(
         self, name: str, is_done: Callable[[], Awaitable[bool]], *, is_told: bool = True
     ) -> None:
-        """Wait for what a daemon does, and say that it is ready, unless more has to be done.
+        """Poll `is_done` for a daemon, and then print that it is ready if `is_told` is set.
 
         Raises:
             FailedPrecondition: It does not run, or is not ready after `READY_WITHIN_S`.
@@ -356,9 +355,9 @@ class Steps:
             if down_since_s is not None and now_s - down_since_s > BROKEN_S:
                 raise FailedPrecondition(f"{name} does not run; its last output:\n{failure}")
             if now_s - began_s > READY_WITHIN_S:
-                told = f": {reason}" if reason else ""
+                suffix = f": {reason}" if reason else ""
                 raise FailedPrecondition(
-                    f"{name} is not ready after {READY_WITHIN_S / 60:.0f} minutes{told}",
+                    f"{name} is not ready after {READY_WITHIN_S / 60:.0f} minutes{suffix}",
                     hint="run the command again once the cause is fixed",
                 )
             await self.clock.sleep(LOOK_AGAIN_S)
@@ -366,13 +365,13 @@ class Steps:
     # --- certificates ---
 
     def node_id(self) -> str:
-        """Return the id of this machine as a node: it keeps it for good."""
-        part: Any = load_part("dray.node.agent.disk.data_folder", "node")
-        found: str = part.own_node_id(self.layout.node_data, self.clock.unix_s())
-        return found
+        """Return this host's permanent node id, creating it on first use."""
+        module: Any = load_part("dray.node.agent.disk.data_folder", "node")
+        node_id: str = module.own_node_id(self.layout.node_data, self.clock.unix_s())
+        return node_id
 
     def issued(self, authority: Authority, identity: Identity) -> Tls:
-        """Return a new certificate of the authority's, with its key."""
+        """Issue a certificate from the CA, with a new key."""
         key = new_key()
         now_unix_s = self.clock.unix_s()
         certificate = authority.sign(certificate_request(key), identity, now_unix_s)
@@ -385,7 +384,7 @@ class Steps:
         write_certificate(files, tls)
 
 
-async def _answers(address: HostPort) -> bool:
+async def _accepts_connections(address: HostPort) -> bool:
     try:
         _, writer = await asyncio.open_connection(address.host, address.port)
     except OSError:

@@ -1,1 +1,1 @@
-"""Decides what a machine lacks, and what its units and settings say, from what was read there."""
+"""Holds the pure logic of host setup: preflight rules, /proc parsing and unit file contents."""

@@ -1,4 +1,4 @@
-"""Adds `live-restore` to the Docker Engine's settings, and says whether that is still all."""
+"""Adds `live-restore` to the text of Docker's daemon.json, and detects later edits by others."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def obstacle(text: str) -> str:
     Args:
         text: The file's content; empty: there is no file.
     """
-    settings = _read(text)
+    settings = _parse_settings(text)
     if settings is None:
         return "is not a JSON object"
     if settings.get(KEY, True) is not True:
@@ -26,7 +26,7 @@ def obstacle(text: str) -> str:
 
 def with_live_restore(text: str, is_on: bool = True) -> str:
     """Return a daemon.json with `live-restore`; the same text if it says so already."""
-    settings = _read(text)
+    settings = _parse_settings(text)
     assert settings is not None, text
     wanted = {**settings, KEY: is_on}
     return text if settings == wanted else json.dumps(wanted, indent=2) + "\n"
@@ -34,14 +34,17 @@ def with_live_restore(text: str, is_on: bool = True) -> str:
 
 def is_only_added(before: str, now: str) -> bool:
     """Return whether a daemon.json is still what `with_live_restore` made of an earlier one."""
-    return any(_read(with_live_restore(before, is_on)) == _read(now) for is_on in (True, False))
+    return any(
+        _parse_settings(with_live_restore(before, is_on)) == _parse_settings(now)
+        for is_on in (True, False)
+    )
 
 
-def _read(text: str) -> dict[str, Any] | None:
-    if not text.strip():  # for the engine as if there were no file
+def _parse_settings(text: str) -> dict[str, Any] | None:
+    if not text.strip():  # the engine treats an empty file as absent
         return {}
     try:
-        found = json.loads(text)
+        settings = json.loads(text)
     except ValueError:
         return None
-    return found if isinstance(found, dict) else None
+    return settings if isinstance(settings, dict) else None

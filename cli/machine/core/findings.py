@@ -1,4 +1,4 @@
-"""What is amiss on a machine, and how people read it."""
+"""Defines the problems and warnings of the host preflight checks, and formats their report."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ __all__ = ["Finding", "Install", "report"]
 
 @dataclass(frozen=True, slots=True)
 class Install:
-    """A package that is missing.
+    """A missing package.
 
     Attributes:
-        distribution: How the machine installs it.
-        package: Its name there.
-        then: Command that must follow; empty: none.
+        distribution: The Linux distribution, which determines the install command.
+        package: The package's name in that distribution.
+        then: A command to run after installing it; empty if none.
     """
 
     distribution: Distribution
@@ -31,13 +31,13 @@ class Install:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """Something that is missing or wrong on this machine.
+    """A problem or warning about this host.
 
     Attributes:
-        text: What: "the program nft is missing".
-        remedy: The command that mends it; empty: there is none to type.
-        is_fatal: Whether nothing can be set up before; else it is a warning.
-        install: The package that `remedy` installs; None: it installs none.
+        text: The description: "the program nft is missing".
+        remedy: The command that fixes it; empty if there is none.
+        is_fatal: Whether it blocks the setup; otherwise it is a warning.
+        install: The package that `remedy` installs, if any.
     """
 
     text: str
@@ -48,20 +48,20 @@ class Finding:
 
 def report(findings: Iterable[Finding]) -> str:
     """Return a line for each finding, and one command that installs everything that is missing."""
-    found = sorted(findings, key=lambda each: not each.is_fatal)
+    ordered = sorted(findings, key=lambda finding: not finding.is_fatal)
     lines = [
-        f"{'problem' if each.is_fatal else 'warning'}  {each.text}"
-        + (f": {each.remedy}" if each.remedy and not each.install else "")
-        for each in found
+        f"{'problem' if finding.is_fatal else 'warning'}  {finding.text}"
+        + (f": {finding.remedy}" if finding.remedy and not finding.install else "")
+        for finding in ordered
     ]
-    installs = [each.install for each in found if each.install]
+    installs = [finding.install for finding in ordered if finding.install]
     if installs:
         distribution = installs[0].distribution
-        packages = " ".join(dict.fromkeys(each.package for each in installs))
+        packages = " ".join(dict.fromkeys(install.package for install in installs))
         steps = (
             distribution.refresh,
             f"{distribution.install} {packages}",
-            *dict.fromkeys(each.then for each in installs),
+            *dict.fromkeys(install.then for install in installs),
         )
         lines += ["install what is missing:", f"  {' && '.join(filter(None, steps))}"]
     return "\n".join(lines)

@@ -1,4 +1,4 @@
-"""Finds what a machine lacks to become a part of a cluster: all of it at once."""
+"""Checks a host's facts against dray's requirements, and returns all problems at once."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ __all__ = ["needs"]
 ETCD_OLDEST: Final = (3, 4)
 FREE_BYTES_MIN: Final = 10**9
 FREE_BYTES_GOOD: Final = 5 * 10**9
-_ELSEWHERE: Final = {
+_DOWNLOAD_URLS: Final = {
     "dockerd": "https://docs.docker.com/engine/install/",
     "etcd": "https://github.com/etcd-io/etcd/releases",
 }
@@ -27,17 +27,17 @@ _SERVICES: Final = {"chronyd": "chronyd", "dockerd": "docker"}  # to be started 
 def needs(machine: Machine, plan: Plan) -> tuple[Finding, ...]:
     """Return everything that is missing or wrong."""
     return (
-        *_state(machine, plan),
-        *_programs(machine, plan),
-        *_engine(machine),
-        *_kernel(machine),
+        *_check_state(machine, plan),
+        *_check_programs(machine, plan),
+        *_check_engine(machine),
+        *_check_kernel(machine),
         *network_needs(machine, plan),
-        *_disk(machine, plan),
-        *_clock(machine),
+        *_check_disk(machine, plan),
+        *_check_clock(machine),
     )
 
 
-def _state(machine: Machine, plan: Plan) -> Iterator[Finding]:
+def _check_state(machine: Machine, plan: Plan) -> Iterator[Finding]:
     if machine.cluster_files and not plan.is_resumed:
         yield Finding(
             f"this machine belongs to a cluster already ({machine.cluster_files[0]} is there)",
@@ -47,16 +47,16 @@ def _state(machine: Machine, plan: Plan) -> Iterator[Finding]:
         yield Finding("this needs root; without it not everything can be checked: use sudo")
 
 
-def _programs(machine: Machine, plan: Plan) -> Iterator[Finding]:
+def _check_programs(machine: Machine, plan: Plan) -> Iterator[Finding]:
     for program in plan.programs:
         if program not in machine.programs:
-            yield _missing(machine, program, f"the program {program} is missing")
+            yield _missing_program(machine, program, f"the program {program} is missing")
     version = re.match(r"(\d+)\.(\d+)", machine.etcd_version)
     if version and tuple(map(int, version.groups())) < ETCD_OLDEST:
         oldest = ".".join(map(str, ETCD_OLDEST))
         yield Finding(
             f"etcd {machine.etcd_version} is too old: dray needs {oldest} or later, such as one of "
-            f"{_ELSEWHERE['etcd']}"
+            f"{_DOWNLOAD_URLS['etcd']}"
         )
     if machine.lacking_modules:
         yield Finding(
@@ -65,29 +65,31 @@ def _programs(machine: Machine, plan: Plan) -> Iterator[Finding]:
         )
 
 
-def _missing(machine: Machine, program: str, text: str, *, is_fatal: bool = True) -> Finding:
+def _missing_program(
+    machine: Machine, program: str, text: str, *, is_fatal: bool = True
+) -> Finding:
     """Return the finding that a program is missing, with the way to install it here."""
     family = distribution(machine.os_ids)
     package = family.packages.get(program, "") if family else ""
     if family is None or not package:
-        where = f" ({_ELSEWHERE[program]})" if program in _ELSEWHERE else ""
+        where = f" ({_DOWNLOAD_URLS[program]})" if program in _DOWNLOAD_URLS else ""
         return Finding(f"{text}{where}", is_fatal=is_fatal)
     then = ""
     if not family.starts_services and program in _SERVICES:
         then = machine.services.value.format(_SERVICES[program])
     elif family.starts_services and program == "etcd" and machine.services is Services.SYSTEMD:
-        then = "systemctl disable --now etcd"  # one of its own, that dray does not use
+        then = "systemctl disable --now etcd"  # the package's own instance, unused by dray
     install = Install(family, package, then)
     return Finding(text, str(install), is_fatal, install)
 
 
-def _engine(machine: Machine) -> Iterator[Finding]:
+def _check_engine(machine: Machine) -> Iterator[Finding]:
     engine = machine.engine
     if engine is None:
         return
     match engine.state:
         case EngineState.AWAY if "dockerd" not in machine.programs:
-            yield _missing(machine, "dockerd", "the Docker Engine is not installed")
+            yield _missing_program(machine, "dockerd", "the Docker Engine is not installed")
         case EngineState.AWAY:
             yield Finding(engine.problem, machine.services.value.format("docker"))
         case EngineState.SILENT:
@@ -107,7 +109,7 @@ def _engine(machine: Machine) -> Iterator[Finding]:
                 yield Finding(text, repair, is_fatal=False)
 
 
-def _kernel(machine: Machine) -> Iterator[Finding]:
+def _check_kernel(machine: Machine) -> Iterator[Finding]:
     kernel = machine.kernel
     if kernel.refusal:
         yield Finding(
@@ -130,7 +132,7 @@ def _kernel(machine: Machine) -> Iterator[Finding]:
         yield Finding(text)
 
 
-def _disk(machine: Machine, plan: Plan) -> Iterator[Finding]:
+def _check_disk(machine: Machine, plan: Plan) -> Iterator[Finding]:
     free = machine.free_bytes
     if free is not None and free < FREE_BYTES_GOOD:
         yield Finding(
@@ -141,13 +143,13 @@ def _disk(machine: Machine, plan: Plan) -> Iterator[Finding]:
         )
 
 
-def _clock(machine: Machine) -> Iterator[Finding]:
+def _check_clock(machine: Machine) -> Iterator[Finding]:
     if machine.is_clock_right is not False:
         return
     text = "the clock is not synchronised; certificates fail when the clocks of machines disagree"
-    if machine.services is Services.OTHER:  # a container: the machine around it sets the clock
+    if machine.services is Services.OTHER:  # probably a container, whose host sets the clock
         yield Finding(text, is_fatal=False)
     elif machine.has_time_service:
         yield Finding(text, "timedatectl set-ntp true", is_fatal=False)
     else:
-        yield _missing(machine, "chronyd", text, is_fatal=False)
+        yield _missing_program(machine, "chronyd", text, is_fatal=False)

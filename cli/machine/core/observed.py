@@ -1,6 +1,6 @@
-"""What was read on a machine before it becomes a part of a cluster, and what it is to become.
+"""Defines the inputs of the preflight checks: the facts read from a host and its intended setup.
 
-What could not be read is empty or None, and is not complained about.
+A fact that could not be read is empty or None, and produces no finding.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ __all__ = ["Engine", "EngineState", "Kernel", "Machine", "Plan", "Services"]
 
 
 class Services(enum.Enum):
-    """Who starts a machine's services; the value is the command that starts one now and at boot."""
+    """The host's init system; the value is the command that enables and starts a service."""
 
     SYSTEMD = "systemctl enable --now {0}"
     OPENRC = "rc-update add {0} && rc-service {0} start"
@@ -24,23 +24,23 @@ class Services(enum.Enum):
 
 
 class EngineState(enum.Enum):
-    """What came of asking the Docker Engine."""
+    """The result of querying the Docker Engine."""
 
     ANSWERS = enum.auto()
     AWAY = enum.auto()
-    SILENT = enum.auto()  # it takes questions and does not answer in time
-    UNFIT = enum.auto()  # it answers, and is too old
+    SILENT = enum.auto()  # accepts connections but times out
+    UNFIT = enum.auto()  # responds, but is too old or not Docker
 
 
 @dataclass(frozen=True, slots=True)
 class Engine:
-    """The Docker Engine.
+    """The state of the host's Docker Engine.
 
     Attributes:
-        state: Whether it answers.
+        state: Whether it responds.
         problem: What is wrong if it does not, as a sentence.
         info: Its `docker info`.
-        later: Problems that its restart or a boot would cause, each with what prevents it.
+        later: Problems that an engine restart or a reboot would cause, each with its fix.
     """
 
     state: EngineState
@@ -51,13 +51,13 @@ class Engine:
 
 @dataclass(frozen=True, slots=True)
 class Kernel:
-    """What the kernel does for the node's network.
+    """The kernel's support for the node's networking.
 
     Attributes:
-        release: As `uname -r` says it.
-        lacks: What it does not do, each with its own words: "VXLAN (Unknown device type)".
-        refusal: Why this process may not try; empty: it may.
-        is_replaced: Whether its modules are gone from the disk, as after an upgrade.
+        release: The output of `uname -r`.
+        lacks: Missing features, each with the error message: "VXLAN (Unknown device type)".
+        refusal: Why this process could not run the tests; empty if it could.
+        is_replaced: Whether the running kernel's modules are gone from disk, as after an upgrade.
     """
 
     release: str = ""
@@ -68,28 +68,28 @@ class Kernel:
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """One machine, read at one moment.
+    """A snapshot of the facts about one host.
 
     Attributes:
         is_root: Whether this process is root.
         os_ids: `ID` of /etc/os-release, then the words of `ID_LIKE`.
-        services: Who starts services.
-        programs: Those of the wanted programs that are installed.
-        etcd_version: "3.4"; empty: unknown.
+        services: The init system.
+        programs: The required programs that are installed.
+        etcd_version: "3.4"; empty if unknown.
         lacking_modules: Requirements of dray's daemons that this Python lacks: "psutil>=7.0".
-        python: Path of this Python.
-        engine: The Docker Engine; None: it was not asked.
-        kernel: What the kernel offers.
-        holders: Who has each port that is taken: "nginx (process 812)" by "7400/tcp"; empty: it is
-            not known who. Ports that dray's own tunnel has are left out.
-        own_ports: Those that dray's own daemons have.
-        addresses: The machine's IPv4 addresses.
+        python: The path of this Python.
+        engine: The Docker Engine; None if it was not queried.
+        kernel: The kernel's features.
+        holders: The owner of each port in use, such as "nginx (process 812)" for "7400/tcp"; empty
+            if unknown. The port of dray's own tunnel is omitted.
+        own_ports: The ports that dray's own daemons hold.
+        addresses: The host's IPv4 addresses.
         routes: Its routes.
-        free_bytes: Room where dray keeps its data.
-        is_clock_right: Whether something sets the clock.
-        has_time_service: Whether systemd knows a service that would.
-        closed: By active firewall tool, the wanted ports that it does not open.
-        cluster_files: Settings of a cluster that the machine belongs to.
+        free_bytes: The free space for dray's data directory.
+        is_clock_right: Whether the clock is synchronized.
+        has_time_service: Whether systemd knows an NTP service.
+        closed: For each active firewall tool, the required ports that it does not open.
+        cluster_files: Existing settings files, which show that the host is in a cluster.
     """
 
     is_root: bool = True
@@ -114,17 +114,17 @@ class Machine:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What the machine is to become.
+    """The intended setup of the host.
 
     Attributes:
-        advertise: Address by which the other machines reach it.
-        programs: What it must have installed.
-        ports: What it will listen on: "7401/udp".
-        ranges: The cluster's range and that of its services, CIDR; none: not known yet.
-        is_new_cluster: Whether the cluster is made here, so that its ranges can still be chosen.
-        is_resumed: Whether an earlier try is continued, whose files and daemons may be there.
-        own_interfaces: Names of the interfaces that the node makes.
-        data: Folder of dray's data.
+        advertise: The address at which other nodes reach it.
+        programs: The programs that must be installed.
+        ports: The ports that it will listen on: "7401/udp".
+        ranges: The cluster's container and service ranges, CIDR; empty if not known yet.
+        is_new_cluster: Whether the cluster is created here, so that its ranges can still change.
+        is_resumed: Whether an earlier attempt is resumed, so that its files and daemons may exist.
+        own_interfaces: The names of the interfaces that the node creates.
+        data: dray's data directory.
     """
 
     advertise: str

@@ -1,6 +1,6 @@
-"""Reads what the kernel's files below /proc/net say: sockets, routes, the machine's addresses.
+"""Parses sockets, routes and local addresses from the files in /proc/net.
 
-They are there on every machine, also where the program `ip` is missing.
+These files exist on every host, even where the `ip` program is missing.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ __all__ = [
     "routes",
 ]
 
-_LISTENING: Final = "0A"
-_INWARD: Final = re.compile(r"$|lo$|docker|br-|veth|dray|virbr|cni|flannel|podman")
+_TCP_LISTEN: Final = "0A"
+_VIRTUAL_DEVICE: Final = re.compile(r"$|lo$|docker|br-|veth|dray|virbr|cni|flannel|podman")
 _GATEWAY: Final = 0x2  # RTF_GATEWAY
 # Number, local and remote address, state, five fields, inode.
 _SOCKET: Final = re.compile(
@@ -39,11 +39,11 @@ _ROUTE: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class BoundPort:
-    """A port that a socket of the machine has.
+    """A port that a local socket is bound to.
 
     Attributes:
         port: "7401/udp".
-        inode: The socket's number, by which its process is found.
+        inode: The socket's inode, which identifies its process.
     """
 
     port: str
@@ -60,22 +60,22 @@ def bound_ports(text: str, protocol: str) -> tuple[BoundPort, ...]:
     return tuple(
         BoundPort(f"{int(number, 16)}/{protocol}", int(inode))
         for number, state, inode in _SOCKET.findall(text)
-        if protocol == "udp" or state == _LISTENING
+        if protocol == "udp" or state == _TCP_LISTEN
     )
 
 
 def routes(text: str) -> tuple[MachineRoute, ...]:
     """Return the routes of /proc/net/route, those of the lowest metric first."""
-    found = []
+    by_metric = []
     for device, destination, flags, metric, mask in _ROUTE.findall(text):
-        cidr = f"{ipaddress.ip_network(f'{_address(destination)}/{_address(mask)}')}"
+        cidr = f"{ipaddress.ip_network(f'{_parse_ipv4(destination)}/{_parse_ipv4(mask)}')}"
         route = MachineRoute(
             "default" if cidr == "0.0.0.0/0" else cidr,
             "" if device == "*" else device,
             is_on_link=not int(flags, 16) & _GATEWAY,
         )
-        found.append((int(metric), route))
-    return tuple(route for _, route in sorted(found, key=lambda each: each[0]))
+        by_metric.append((int(metric), route))
+    return tuple(route for _, route in sorted(by_metric, key=lambda pair: pair[0]))
 
 
 def outward_device(found: Sequence[MachineRoute]) -> str:
@@ -86,32 +86,37 @@ def outward_device(found: Sequence[MachineRoute]) -> str:
     for route in found:
         if route.destination == "default" and route.device:
             return route.device
-    devices = {route.device for route in found if not _INWARD.match(route.device)}
+    devices = {route.device for route in found if not _VIRTUAL_DEVICE.match(route.device)}
     return devices.pop() if len(devices) == 1 else ""
 
 
-def _address(text: str) -> str:
+def _parse_ipv4(text: str) -> str:
     """Return an IPv4 address that the kernel wrote as a number of this machine's byte order."""
     return str(ipaddress.IPv4Address(int.from_bytes(bytes.fromhex(text), "little")))
 
 
 def local_addresses(text: str) -> tuple[str, ...]:
     """Return the machine's own IPv4 addresses from /proc/net/fib_trie, sorted."""
-    found, address = set(), ""
+    addresses, address = set(), ""
     for line in text.splitlines():
         match line.split():
             case ["|--", leaf]:
                 address = leaf
             case ["/32", "host", "LOCAL"] if address:
-                found.add(address)
-    return tuple(sorted(found, key=ipaddress.IPv4Address))
+                addresses.add(address)
+    return tuple(sorted(addresses, key=ipaddress.IPv4Address))
 
 
 def program_name(argv: Sequence[str]) -> str:
-    """Return what people call a process: "nginx", or "dray node run" for one of dray's own."""
-    for at, word in enumerate(argv):
+    """Return a process's display name: "nginx", or "dray node run" for one of dray's own."""
+    for index, word in enumerate(argv):
         if word.rpartition("/")[2] == "dray" or word.startswith("dray."):
-            return " ".join(("dray", *(each for each in argv[at + 1 : at + 3] if each[0] != "-")))
+            return " ".join(
+                (
+                    "dray",
+                    *(argument for argument in argv[index + 1 : index + 3] if argument[0] != "-"),
+                )
+            )
         if "/etc/dray/" in word:
             return "dray's etcd"
     # Some write a title there: "sshd: /usr/sbin/sshd -D".

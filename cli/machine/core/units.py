@@ -1,4 +1,4 @@
-"""Makes a systemd unit of this machine from the packaged one, and reads how a unit is."""
+"""Adapts a packaged systemd unit to this host, and decides from its state whether it is running."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Final
 
 __all__ = ["SETTLED_S", "STATE_PROPERTIES", "runs", "settled", "unit_text"]
 
-SETTLED_S: Final = 10.0  # what was started again and has run for so long, runs
+SETTLED_S: Final = 10.0  # a restarted process counts as running after this long
 STATE_PROPERTIES: Final = ("ActiveState", "NRestarts", "ActiveEnterTimestampMonotonic")
-# Its reason is in the packaged unit of the scheduler.
-_OWN_USER: Final = "DynamicUser=yes"
-_PLAIN: Final = re.compile(r"[\w@%+=:,./-]+")
+# The packaged scheduler unit explains why this line is removed.
+_DYNAMIC_USER: Final = "DynamicUser=yes"
+_NEEDS_NO_QUOTES: Final = re.compile(r"[\w@%+=:,./-]+")
 
 
 def unit_text(packaged: str, command: Sequence[str]) -> str:
@@ -23,27 +23,27 @@ def unit_text(packaged: str, command: Sequence[str]) -> str:
         packaged: The text that the package brings.
         command: What the unit starts; its program with the whole path.
     """
-    start = f"ExecStart={' '.join(map(_quoted, command))}"
+    start = f"ExecStart={' '.join(map(_quote, command))}"
     # After `apt remove` there is nothing to start, and no reason to try again every second.
     condition = f"[Unit]\nConditionFileIsExecutable={command[0].replace('%', '%%')}"
     packaged = packaged.replace("[Unit]", condition, 1)
-    lines = [line for line in packaged.splitlines() if line != _OWN_USER]
+    lines = [line for line in packaged.splitlines() if line != _DYNAMIC_USER]
     assert sum(line.startswith("ExecStart=") for line in lines) == 1, packaged
     return "\n".join(start if line.startswith("ExecStart=") else line for line in lines) + "\n"
 
 
-def _quoted(word: str) -> str:
+def _quote(word: str) -> str:
     """Return a word of a command as systemd reads it."""
     word = word.replace("%", "%%")
-    return word if _PLAIN.fullmatch(word) else json.dumps(word, ensure_ascii=False)
+    return word if _NEEDS_NO_QUOTES.fullmatch(word) else json.dumps(word, ensure_ascii=False)
 
 
 def settled(restarts: int, up_s: float) -> bool:
-    """Return whether a process that is there runs, rather than ending again and again.
+    """Return whether a live process is stable rather than crash-looping.
 
     Args:
-        restarts: How often it was started again since somebody started it.
-        up_s: For how long it has run since.
+        restarts: Its automatic restarts since it was last started explicitly.
+        up_s: The time since the last start.
     """
     return restarts == 0 or up_s >= SETTLED_S
 
@@ -55,8 +55,8 @@ def runs(properties: str, now_s: float) -> bool:
         properties: Its `STATE_PROPERTIES`, each with its value on a line.
         now_s: Monotonic.
     """
-    found = dict(line.split("=", 1) for line in properties.splitlines() if "=" in line)
-    if found.get("ActiveState") != "active":
+    values = dict(line.split("=", 1) for line in properties.splitlines() if "=" in line)
+    if values.get("ActiveState") != "active":
         return False
-    since_s = int(found.get("ActiveEnterTimestampMonotonic") or 0) / 1e6
-    return settled(int(found.get("NRestarts") or 0), now_s - since_s)
+    since_s = int(values.get("ActiveEnterTimestampMonotonic") or 0) / 1e6
+    return settled(int(values.get("NRestarts") or 0), now_s - since_s)

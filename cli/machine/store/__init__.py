@@ -1,1 +1,1 @@
-"""Runs etcd as a part of this machine: settings, certificates, members, backups."""
+"""Operates the managed etcd on this host: settings, certificates, membership and backups."""

@@ -1,6 +1,7 @@
-"""Gives this machine's etcd another address, if need be without the other servers.
+"""Moves the local etcd member to a new address, as a single-member cluster if quorum is lost.
 
-Which way it takes is for the servers to say, so each call may be repeated after any failure.
+Each call decides what to do from the members' current state, so it can be retried after any
+failure.
 """
 
 from __future__ import annotations
@@ -46,24 +47,24 @@ async def move_store(
     is_alone: bool,
     confirms: Callable[[str], bool],
 ) -> None:
-    """Move this machine's etcd; what it lacks it gets from the others.
+    """Change the local etcd member's address; it catches up from the other members.
 
     Args:
-        steps: Those of this machine.
-        address: Its IP address from now on.
-        managers: IP addresses of other managers whose scheduler answers.
-        is_alone: Go on without the others if none of them runs.
-        confirms: Is told their names, and returns whether the person still wants that.
+        steps: This host's setup steps.
+        address: Its new IP address.
+        managers: The IP addresses of other managers whose scheduler responds.
+        is_alone: Continue without the others if none of them runs.
+        confirms: Asks the user whether to continue without the named members.
 
     Raises:
-        FailedPrecondition: Without the others it may not go on, or they still run.
-        DrayError: Those of the store.
+        FailedPrecondition: It may not continue alone, or the others still run.
+        DrayError: etcd failed.
     """
-    await _Move(steps, address).run(managers, is_alone=is_alone, confirms=confirms)
+    await _AddressChange(steps, address).run(managers, is_alone=is_alone, confirms=confirms)
 
 
-class _Move:
-    """This machine's etcd, on its way to another address."""
+class _AddressChange:
+    """One address change of the local etcd member."""
 
     def __init__(self, steps: Steps, address: str) -> None:
         self._steps = steps
@@ -74,24 +75,24 @@ class _Move:
     async def run(
         self, managers: Sequence[str], *, is_alone: bool, confirms: Callable[[str], bool]
     ) -> None:
-        """Go the way that is open."""
-        if managers and await self._has_majority(managers):
+        """Rejoin the other managers if they have quorum; otherwise restart locally or alone."""
+        if managers and await self._has_quorum(managers):
             if is_alone:
                 raise FailedPrecondition(
                     f"the cluster already runs at {', '.join(managers)}, so this machine must not "
                     "continue alone",
                     hint="to follow it: `dray readdress`, without --alone",
                 )
-            await asyncio.to_thread(self._certify)
-            await self._follow(managers)
+            await asyncio.to_thread(self._reissue_certificate)
+            await self._rejoin(managers)
             return
         await asyncio.to_thread(take_back, self._layout, "readdress")
         if marker := await asyncio.to_thread(read_superseded, self._layout.store_data):
             raise FailedPrecondition(marker.problem, hint=marker.hint)
-        await asyncio.to_thread(self._certify)
+        await asyncio.to_thread(self._reissue_certificate)
         await self._steps.start_store(store_settings(self._layout, self._name, self._address))
-        if not await self._gets_majority() and (others := await self._others()):
-            running = await _running(others)
+        if not await self._wait_for_quorum() and (others := await self._other_members()):
+            running = await _running_members(others)
             _check_alone(others, running, managers, is_alone=is_alone)
             if not await asyncio.to_thread(confirms, ", ".join(others)):
                 raise FailedPrecondition(
@@ -101,27 +102,30 @@ class _Move:
                         "readdress ADDRESS"
                     ),
                 )
-            await self._forget_others()
-        await self._steps.until("etcd", lambda: self._has_majority([LOOPBACK]))
-        own, tls = client_url(LOOPBACK), await asyncio.to_thread(self._layout.store_identity.read)
-        await asyncio.to_thread(move_member, own, tls, self._name, self._address)
+            await self._continue_alone()
+        await self._steps.until("etcd", lambda: self._has_quorum([LOOPBACK]))
+        local_url, tls = (
+            client_url(LOOPBACK),
+            await asyncio.to_thread(self._layout.store_identity.read),
+        )
+        await asyncio.to_thread(move_member, local_url, tls, self._name, self._address)
 
-    async def _forget_others(self) -> None:
-        """Let etcd go on with its data as the only server."""
+    async def _continue_alone(self) -> None:
+        """Restart etcd with its data as a single-member cluster."""
         services = self._steps.services
         self._steps.say("etcd continues without the other managers")
-        await services.stop("scheduler")  # it may have seen what this server lacks
+        await services.stop("scheduler")  # it may have seen writes that this member lacks
         await services.stop("etcd")
         await asyncio.to_thread(go_alone, self._layout, self._name, self._address)
         await services.start("etcd")
 
-    def _certify(self) -> None:
+    def _reissue_certificate(self) -> None:
         lineage = read_store_authority(self._layout)
         now_unix_s = self._steps.clock.unix_s()
         issue_store_certificate(self._layout, lineage, self._address, now_unix_s)
 
-    async def _follow(self, managers: Sequence[str]) -> None:
-        """Go on as the server that the others know, or come as a new one if they know none."""
+    async def _rejoin(self, managers: Sequence[str]) -> None:
+        """Update this member's address, or join as a new member if the others do not know it."""
         urls = ",".join(map(client_url, managers))
         layout, name, address = self._layout, self._name, self._address
         tls = await asyncio.to_thread(layout.store_identity.read)
@@ -138,22 +142,22 @@ class _Move:
         await self._steps.start_store(store_settings(layout, name, address, members))
         await asyncio.to_thread(promote_member, urls, tls, address)
 
-    async def _others(self) -> Mapping[str, Sequence[str]]:
-        """Return the peer URLs of the other servers by name; none: this one can decide alone.
+    async def _other_members(self) -> Mapping[str, Sequence[str]]:
+        """Return the other members' peer URLs by name; empty if this is the only member.
 
-        etcd answers before it has read its log again, and then knows few of them or none.
+        etcd responds before it has replayed its log, and then knows few members or none.
         """
         known: dict[str, Sequence[str]] = {}
 
         async def answers() -> bool:
             known.update(await asyncio.to_thread(_stored_members, self._layout, self._address))
-            return len(known) > 1 or await self._has_majority([LOOPBACK])
+            return len(known) > 1 or await self._has_quorum([LOOPBACK])
 
         await self._steps.until("etcd", answers, is_told=False)
         return {name: urls for name, urls in known.items() if name != self._name}
 
-    async def _gets_majority(self) -> bool:
-        """Wait until this machine's etcd can decide; return whether it did in time."""
+    async def _wait_for_quorum(self) -> bool:
+        """Wait until the local etcd has quorum; return False on timeout."""
 
         async def answers() -> bool:
             await asyncio.to_thread(_stored_members, self._layout, self._address)
@@ -162,12 +166,12 @@ class _Move:
         await self._steps.until("etcd", answers, is_told=False)
         began_s = self._steps.clock.monotonic_s()
         while self._steps.clock.monotonic_s() - began_s < MAJORITY_WITHIN_S:
-            if await self._has_majority([LOOPBACK]):
+            if await self._has_quorum([LOOPBACK]):
                 return True
             await self._steps.clock.sleep(LOOK_AGAIN_S)
         return False
 
-    async def _has_majority(self, addresses: Sequence[str]) -> bool:
+    async def _has_quorum(self, addresses: Sequence[str]) -> bool:
         try:
             await self._ask(addresses, lambda members: members.list())
         except (Unavailable, DeadlineExceeded):
@@ -175,11 +179,11 @@ class _Move:
         return True
 
     async def _ask(self, addresses: Sequence[str], ask: Callable[[Any], Any]) -> Any:
-        part = load_part("dray.scheduler.store.etcd.members", "scheduler")
+        module = load_part("dray.scheduler.store.etcd.members", "scheduler")
         tls = await asyncio.to_thread(self._layout.store_identity.read)
-        limits = part.EtcdLimits(call_s=3.0, attempt_s=3.0, write_s=3.0)
-        hosts = [HostPort(each, STORE_PORT) for each in addresses]
-        members = part.EtcdMembers(hosts, tls, limits=limits)
+        limits = module.EtcdLimits(call_s=3.0, attempt_s=3.0, write_s=3.0)
+        hosts = [HostPort(address, STORE_PORT) for address in addresses]
+        members = module.EtcdMembers(hosts, tls, limits=limits)
         try:
             return await ask(members)
         finally:
@@ -187,27 +191,29 @@ class _Move:
 
 
 def _stored_members(layout: Layout, address: str) -> dict[str, Sequence[str]]:
-    """Return the peer URLs of all servers by name, as this machine's etcd has stored them.
+    """Return all members' peer URLs by name, as the local etcd has stored them.
 
-    Without a majority it serves no clients, but it answers on the port for other servers.
+    Without quorum etcd serves no clients, but it still responds on its peer port.
 
     Raises:
-        Unavailable: It does not answer yet.
+        Unavailable: It does not respond yet.
     """
     files = layout.store_identity
     context = ssl.create_default_context(cafile=str(files.ca))
     context.load_cert_chain(files.cert, files.key)
-    asked = http.client.HTTPSConnection(
+    connection = http.client.HTTPSConnection(
         address, PEER_PORT, timeout=CONNECT_LIMIT_S, context=context
     )
     try:
-        asked.request("GET", "/members")
-        members = json.loads(asked.getresponse().read())
-        return {str(each["name"]): tuple(each["peerURLs"]) for each in members if "name" in each}
+        connection.request("GET", "/members")
+        members = json.loads(connection.getresponse().read())
+        return {
+            str(member["name"]): tuple(member["peerURLs"]) for member in members if "name" in member
+        }
     except (OSError, http.client.HTTPException, ValueError, KeyError, TypeError) as error:
         raise Unavailable(f"etcd does not answer: {error}") from error
     finally:
-        asked.close()
+        connection.close()
 
 
 def _check_alone(
@@ -234,19 +240,19 @@ def _check_alone(
         )
 
 
-async def _running(servers: Mapping[str, Sequence[str]]) -> list[str]:
-    """Return the names of the servers that answer where they were."""
-    seen = await asyncio.gather(*map(_answers, servers.values()))
+async def _running_members(servers: Mapping[str, Sequence[str]]) -> list[str]:
+    """Return the names of the members that accept connections at their old addresses."""
+    seen = await asyncio.gather(*map(_is_listening, servers.values()))
     return [name for name, answers in zip(servers, seen, strict=True) if answers]
 
 
-async def _answers(urls: Sequence[str]) -> bool:
+async def _is_listening(urls: Sequence[str]) -> bool:
     """Return whether anybody listens at one of a server's addresses."""
     for url in urls:
-        at = parse_service_url(url).address
+        address = parse_service_url(url).address
         try:
             async with asyncio.timeout(CONNECT_LIMIT_S):
-                _, writer = await asyncio.open_connection(at.host, at.port)
+                _, writer = await asyncio.open_connection(address.host, address.port)
         except (OSError, TimeoutError, DrayError):
             continue
         writer.close()

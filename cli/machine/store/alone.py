@@ -1,4 +1,4 @@
-"""Lets this machine's etcd go on without the cluster's other servers, with the data that it has."""
+"""Rebuilds the local etcd's data as a single-member cluster, to recover from quorum loss."""
 
 from __future__ import annotations
 
@@ -14,33 +14,34 @@ __all__ = ["go_alone"]
 
 
 def go_alone(layout: Layout, name: str, address: str) -> int:
-    """Make etcd's data those of a cluster of one server; return the cluster's new generation.
+    """Rebuild etcd's data as a single-member cluster; return the cluster's new generation.
 
-    From its database, as from a backup. `force-new-cluster` of etcd keeps the log instead, without
-    those last entries of which a killed server had not noted that they count. Their effect is in
-    the database; servers that join later would replay the log, and have other data for good.
+    It is restored from the database file, like a backup. etcd's `force-new-cluster` keeps the log
+    instead, but drops the last entries that a killed member had not yet marked as committed. Their
+    effect is already in the database, so members that join later and replay the log would diverge
+    permanently.
 
     Args:
-        layout: The machine's paths; no etcd runs on them.
-        name: The machine's name among etcd's servers.
-        address: IP address at which the others will find it.
+        layout: The host's paths; etcd must be stopped.
+        name: The etcd member's name.
+        address: Its advertised IP address.
 
     Raises:
-        FailedPrecondition: A program is missing, or the data hold no cluster.
+        FailedPrecondition: A program is missing, or the data holds no cluster.
         OSError: The disk is full or broken.
     """
-    beside = Layout(layout.manager / "alone")  # on the disk that etcd's data are on
-    shutil.rmtree(beside.root, ignore_errors=True)
+    staging = Layout(layout.manager / "alone")  # on the disk that etcd's data are on
+    shutil.rmtree(staging.root, ignore_errors=True)
     try:
-        beside.manager.mkdir(mode=0o700, parents=True)
-        for own, copy in zip(_identity(layout), _identity(beside), strict=True):
-            shutil.copy2(own, copy)
-        restore_data(layout.store_data / "member/snap/db", beside, name, address, has_digest=False)
-        generation = raise_generation(beside, name, seen_generation(layout))
+        staging.manager.mkdir(mode=0o700, parents=True)
+        for original, copy in zip(_identity(layout), _identity(staging), strict=True):
+            shutil.copy2(original, copy)
+        restore_data(layout.store_data / "member/snap/db", staging, name, address, has_digest=False)
+        generation = raise_generation(staging, name, seen_generation(layout))
         set_aside(layout, "readdress")
-        beside.store_data.rename(layout.store_data)
+        staging.store_data.rename(layout.store_data)
     finally:
-        shutil.rmtree(beside.root, ignore_errors=True)
+        shutil.rmtree(staging.root, ignore_errors=True)
     return generation
 
 

@@ -1,4 +1,4 @@
-"""Saves a cluster into one sealed file: what etcd holds, and the keys that open it.
+"""Writes a cluster backup: one encrypted file with an etcd snapshot and the manager's keys.
 
 4 bytes: length of the manifest | manifest (JSON) | etcd's snapshot
 """
@@ -29,8 +29,8 @@ __all__ = ["LENGTH_BYTES", "backup", "backup_name", "keep_backups", "key_files",
 
 LENGTH_BYTES: Final = 4
 PASSPHRASE_LENGTH_MIN: Final = 8
-BROKEN_AFTER_S: Final = 3600.0  # a backup that is being made is written to all the time
-_NAME: Final = re.compile(r"dray-\d{8}T\d{6}Z\.backup")
+BROKEN_AFTER_S: Final = 3600.0  # a backup in progress is written to continuously
+_BACKUP_NAME: Final = re.compile(r"dray-\d{8}T\d{6}Z\.backup")
 
 
 def key_files(layout: Layout) -> dict[str, Path]:
@@ -42,33 +42,33 @@ def key_files(layout: Layout) -> dict[str, Path]:
 def backup(
     file: Path, secret: Secret, layout: Layout, now_unix_s: float, *, urls: str = ""
 ) -> None:
-    """Write a backup of the whole cluster, in place of a file of the same name.
+    """Write a backup of the cluster, replacing any file of the same name.
 
     Args:
-        file: The file; only its owner may read it.
-        secret: Opens it: a passphrase, which is stored nowhere, or keys.
-        layout: Paths of this machine, a manager.
-        now_unix_s: Wall clock.
-        urls: Client URLs of etcd; empty: this machine's.
+        file: The destination; only its owner may read it.
+        secret: The passphrase, which is stored nowhere, or the keys to encrypt with.
+        layout: The paths of this host, a manager.
+        now_unix_s: The wall clock.
+        urls: etcd's client URLs; empty for the local member.
 
     Raises:
         InvalidRequest: The passphrase is too short.
-        FailedPrecondition: This machine is no manager, or etcd would lack room.
-        Unavailable: etcd does not answer, or broke off.
-        OSError: The file cannot be written. An older one stays.
+        FailedPrecondition: This host is not a manager, or etcd would run short of disk space.
+        Unavailable: etcd does not respond, or the snapshot was interrupted.
+        OSError: The file cannot be written. An existing one is kept.
     """
     if isinstance(secret, str) and len(secret) < PASSPHRASE_LENGTH_MIN:
         raise InvalidRequest(f"a passphrase needs at least {PASSPHRASE_LENGTH_MIN} characters")
     manifest = _manifest(layout, now_unix_s)
-    _check_room(file.absolute().parent, layout)
+    _check_free_space(file.absolute().parent, layout)
     tls = layout.store_identity.read()
     addresses = [url.address for url in parse_service_urls(urls or client_url(LOOPBACK))]
     etcd = load_part("dray.scheduler.store.etcd.snapshot", "scheduler")
-    with _replacing(file) as out:
+    with _atomic_file(file) as out:
         sealed = Sealed(out, secret)
 
         def write(part: bytes) -> None:
-            """Add a part, and wait for the disk: etcd's own writes would wait for all at once."""
+            """Write and sync a chunk; one large sync at the end would stall etcd's own writes."""
             sealed.write(part)
             os.fdatasync(out.fileno())
 
@@ -77,18 +77,18 @@ def backup(
         sealed.finish()
 
 
-def _check_room(folder: Path, layout: Layout) -> None:
-    """Refuse a backup that would take the room that etcd needs on the same disk."""
+def _check_free_space(target: Path, layout: Layout) -> None:
+    """Refuse a backup that would use the disk space that etcd needs."""
     try:
         database = (layout.store_data / "member/snap/db").stat()
-        is_same = folder.stat().st_dev == database.st_dev
-    except OSError:  # whoever writes there says what is wrong
+        is_same = target.stat().st_dev == database.st_dev
+    except OSError:  # the write will report the error
         return
-    disk = os.statvfs(folder)
+    disk = os.statvfs(target)
     left_bytes = disk.f_bavail * disk.f_frsize - database.st_size
     if is_same and left_bytes < free_bytes_min(disk.f_blocks * disk.f_frsize):
         raise FailedPrecondition(
-            f"the disk of {folder} has no space for a backup of {database.st_size // 1024**2} MiB",
+            f"the disk of {target} has no space for a backup of {database.st_size // 1024**2} MiB",
             hint="free some space, or save to another disk",
         )
 
@@ -107,8 +107,8 @@ def _manifest(layout: Layout, now_unix_s: float) -> bytes:
 
 
 @contextlib.contextmanager
-def _replacing(path: Path) -> Iterator[BinaryIO]:
-    """Yield a new file that takes another one's place once it is whole and on the disk."""
+def _atomic_file(path: Path) -> Iterator[BinaryIO]:
+    """Yield a temporary file that replaces `path` once it is complete and synced."""
     descriptor, partial = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.absolute().parent)
     try:
         with os.fdopen(descriptor, "wb") as file:
@@ -119,30 +119,30 @@ def _replacing(path: Path) -> Iterator[BinaryIO]:
     except BaseException:
         os.unlink(partial)
         raise
-    folder = os.open(path.absolute().parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    directory = os.open(path.absolute().parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(folder)
+        os.fsync(directory)
     finally:
-        os.close(folder)
+        os.close(directory)
 
 
 def remove_broken(folder: Path, now_unix_s: float) -> None:
-    """Remove what is left in a folder of backups that were killed while they were made."""
+    """Remove the temporary files that killed backups left in a directory."""
     for path in folder.iterdir():
         name, _, _ = path.name.removeprefix(".").rpartition(".")
-        if path.name.startswith(".") and _NAME.fullmatch(name):
+        if path.name.startswith(".") and _BACKUP_NAME.fullmatch(name):
             with contextlib.suppress(FileNotFoundError):
                 if now_unix_s - path.stat().st_mtime > BROKEN_AFTER_S:
                     path.unlink()
 
 
 def backup_name(now_unix_s: float) -> str:
-    """Return the name of a backup in a folder of backups; names sort by age."""
+    """Return a timestamped backup file name; names sort by age."""
     return f"{datetime.datetime.fromtimestamp(now_unix_s, datetime.UTC):dray-%Y%m%dT%H%M%SZ}.backup"
 
 
 def keep_backups(folder: Path, keep: int = 7, latest: Path | None = None) -> tuple[Path, ...]:
-    """Remove the oldest backups of a folder, and return them; files of other names stay.
+    """Remove and return a directory's oldest backups; files with other names are kept.
 
     Args:
         folder: The folder.
@@ -151,9 +151,9 @@ def keep_backups(folder: Path, keep: int = 7, latest: Path | None = None) -> tup
             either their clock or the current one is wrong, and neither may displace the other.
     """
     assert keep >= 1, keep
-    found = sorted(path for path in folder.iterdir() if _NAME.fullmatch(path.name))
-    later = [path for path in found if latest is not None and path.name > latest.name]
-    removed = (*found[: len(found) - len(later)][:-keep], *later[:-keep])
+    backups = sorted(path for path in folder.iterdir() if _BACKUP_NAME.fullmatch(path.name))
+    later = [path for path in backups if latest is not None and path.name > latest.name]
+    removed = (*backups[: len(backups) - len(later)][:-keep], *later[:-keep])
     for path in removed:
         path.unlink(missing_ok=True)
     return removed

@@ -1,7 +1,7 @@
-"""Issues the certificate of this machine's etcd, and issues it again before it ends.
+"""Issues the local etcd's certificate, and renews it before it expires.
 
-Its scheduler shows the same one to etcd. Whoever has it has the authority's key beside it, so a
-short life would protect nothing; a long one outlasts every process that has read it.
+The scheduler uses the same certificate as its etcd client. The CA's key is stored beside it, so a
+short validity would protect nothing; a long one outlasts every process that has loaded it.
 """
 
 from __future__ import annotations
@@ -29,26 +29,26 @@ __all__ = [
     "write_store_authority",
 ]
 
-CERTIFICATE_S: Final = 5 * 365 * 86_400.0  # half of the authority's life
-RENEWED_AT: Final = 1 / 3  # of its life that is left
+CERTIFICATE_S: Final = 5 * 365 * 86_400.0  # half of the CA's validity
+RENEWED_AT: Final = 1 / 3  # of the validity remaining
 OWN_ADDRESSES_MAX: Final = 64
 IP_LIMIT_S: Final = 10.0
 
 
 def write_store_authority(layout: Layout, lineage: Lineage) -> None:
-    """Write the authority of etcd's certificates, with its key, and older ones.
+    """Write etcd's CA certificate and key, and the older CAs that are still trusted.
 
     Raises:
         DrayError: The disk is full or broken.
     """
     layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
-    # The key last: who goes on after a power cut finds both, or makes both again.
+    # The key last: after a power cut, a retry finds both files or creates both again.
     write_file(layout.store_identity.ca, lineage.pem)
     write_file(layout.store_authority_key, key_pem(lineage.authority.key))
 
 
 def read_store_authority(layout: Layout) -> Lineage:
-    """Return the authority of etcd's certificates, with older ones that are trusted still.
+    """Return etcd's CA, with the older CAs that are still trusted.
 
     Raises:
         FailedPrecondition: This machine has none, or a damaged one.
@@ -70,30 +70,31 @@ def read_store_authority(layout: Layout) -> Lineage:
 def issue_store_certificate(
     layout: Layout, lineage: Lineage, address: str, now_unix_s: float, endorsements: bytes = b""
 ) -> None:
-    """Write the certificate of this machine's etcd, with its key and its authority.
+    """Write the local etcd's certificate, key and CA files.
 
-    etcd reads it at each connection. A key that is there stays, so that it always finds a pair. So
-    do endorsements by authorities that were forgotten: other servers may still trust those alone.
+    etcd rereads them on each connection. An existing key is kept, so that key and certificate
+    always match. Cross-signatures by retired CAs are kept too: other members may still trust only
+    those.
 
     Args:
-        layout: The machine's paths.
-        lineage: Signs it.
-        address: IP address at which the other machines find this one.
-        now_unix_s: Wall clock.
-        endorsements: Those that another manager shows, PEM.
+        layout: The host's paths.
+        lineage: The CA that signs it.
+        address: The host's advertised IP address.
+        now_unix_s: The wall clock.
+        endorsements: Cross-signed CA certificates from another manager, PEM.
 
     Raises:
         DrayError: The disk is full or broken.
     """
     files = layout.store_identity
-    key = _key(layout)
+    key = _read_key(layout)
     if key is None:
         key = new_key()
         layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_file(files.key, key_pem(key))
     hosts = dict.fromkeys((address, LOOPBACK, "::1", "localhost", *_own_addresses()))
-    # It begins no later than the one before: etcd must work after a wrong clock is corrected.
-    old = _shown(layout)
+    # Valid from no later than the previous one: etcd must work after a wrong clock is corrected.
+    old = _read_certificate(layout)
     made_unix_s = min(now_unix_s, life_of(old).made_unix_s) if old else now_unix_s
     certificate = lineage.authority.certify(
         key.public_key(),
@@ -108,12 +109,12 @@ def issue_store_certificate(
 
 
 def renew_store_certificate(layout: Layout, now_unix_s: float) -> bool:
-    """Issue the certificate again if a third of its life is left; return whether it was time.
+    """Renew the certificate if less than a third of its validity is left; return if it was.
 
-    The authority's own certificate likewise: its key stays, and with it everybody's trust.
+    The CA certificate is renewed likewise; its key is kept, so existing trust is unaffected.
 
     Raises:
-        FailedPrecondition: This machine has no certificate or no authority for etcd.
+        FailedPrecondition: This host has no etcd certificate or CA.
         DrayError: The disk is full or broken.
     """
     lineage = read_store_authority(layout)
@@ -139,17 +140,17 @@ def _is_due(certificate: bytes, validity_s: float, now_unix_s: float) -> bool:
     return life_of(certificate).ends_unix_s - now_unix_s < validity_s * RENEWED_AT
 
 
-def _shown(layout: Layout) -> bytes:
-    """Return what the machine's etcd shows, PEM; empty: nothing that can be read."""
+def _read_certificate(layout: Layout) -> bytes:
+    """Return the local etcd's certificate chain, PEM; empty if it cannot be read."""
     try:
-        shown = layout.store_identity.cert.read_bytes()
-        x509.load_pem_x509_certificates(shown)
+        chain = layout.store_identity.cert.read_bytes()
+        x509.load_pem_x509_certificates(chain)
     except (OSError, ValueError):
         return b""
-    return shown
+    return chain
 
 
-def _key(layout: Layout) -> PrivateKey | None:
+def _read_key(layout: Layout) -> PrivateKey | None:
     """Return the key that the machine's etcd has; None: it has none that can be read."""
     try:
         key = serialization.load_pem_private_key(layout.store_identity.key.read_bytes(), None)
@@ -159,18 +160,18 @@ def _key(layout: Layout) -> PrivateKey | None:
 
 
 def _own_addresses() -> list[str]:
-    """Return all addresses of this machine.
+    """Return this host's global IP addresses.
 
-    etcd's servers refuse another one that calls from an address that its certificate lacks, and
-    which one it calls from is for the routes to say.
+    etcd rejects a peer whose source address is not in its certificate, and routing determines the
+    source address.
     """
     command = ("ip", "-j", "address", "show", "scope", "global")
     try:
-        shown = subprocess.run(command, capture_output=True, timeout=IP_LIMIT_S, check=True).stdout
-        links = json.loads(shown)
+        output = subprocess.run(command, capture_output=True, timeout=IP_LIMIT_S, check=True).stdout
+        links = json.loads(output)
     except (OSError, subprocess.SubprocessError, ValueError):
         return []
-    found = [
-        each["local"] for link in links for each in link.get("addr_info", ()) if "local" in each
+    addresses = [
+        info["local"] for link in links for info in link.get("addr_info", ()) if "local" in info
     ]
-    return found[:OWN_ADDRESSES_MAX]
+    return addresses[:OWN_ADDRESSES_MAX]

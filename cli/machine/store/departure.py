@@ -1,4 +1,4 @@
-"""Takes this machine's etcd out of the cluster's, unless that would end the cluster."""
+"""Removes the local etcd member from the cluster, unless that would lose quorum."""
 
 from __future__ import annotations
 
@@ -19,20 +19,22 @@ from dray.tls import Tls
 
 __all__ = ["OwnServer", "own_server"]
 
-_LAST: Final = "this machine is the cluster's only manager: without it, the cluster ends"
+_LAST_MANAGER_MESSAGE: Final = (
+    "this machine is the cluster's only manager: without it, the cluster ends"
+)
 
 
 class OwnServer:
-    """This machine's etcd; a `Store` of `dray.cli.machine.leaving`."""
+    """The local etcd member; implements `Store` of `dray.cli.machine.leaving`."""
 
     def __init__(self, name: str, address: str, tls: Tls, managers: Iterable[str]) -> None:
-        """Refer to it.
+        """Identify the member.
 
         Args:
-            name: Its name among etcd's servers.
-            address: IP address at which the others find it.
-            tls: Certificate of the store's authority.
-            managers: Addresses of the cluster's managers; this one may be among them.
+            name: Its etcd member name.
+            address: Its advertised IP address.
+            tls: A client certificate from etcd's CA.
+            managers: The addresses of the cluster's managers; may include this one.
         """
         self._name = name
         self._address = address
@@ -48,32 +50,32 @@ class OwnServer:
             members = await self._members((*self._others, self._address))
         except DrayError as error:
             return f"cannot tell whether the cluster can run without this machine: {error.message}"
-        if all(each.name != self._name for each in members):
+        if all(member.name != self._name for member in members):
             return ""
         others = [
-            str(urlsplit(each.peer_urls[0]).hostname)
-            for each in members
-            if each.name != self._name and not each.is_learner
+            str(urlsplit(member.peer_urls[0]).hostname)
+            for member in members
+            if member.name != self._name and not member.is_learner
         ]
         if not others:
-            return _LAST
-        seen = await asyncio.gather(*(self._runs(each) for each in others))
+            return _LAST_MANAGER_MESSAGE
+        seen = await asyncio.gather(*(self._is_responding(address) for address in others))
         if sum(seen) > len(others) // 2:
             return ""
         away = [address for address, runs in zip(others, seen, strict=True) if not runs]
         return f"the cluster needs this machine while others are offline: {', '.join(away)}"
 
     async def leave(self) -> None:
-        """Take the server out; it may be out already.
+        """Remove the member; it may be removed already.
 
         Raises:
-            FailedPrecondition: It is the only one, or the others could no longer decide anything.
-            DrayError: Those of the store.
+            FailedPrecondition: It is the only member, or the others would lose quorum.
+            DrayError: etcd failed.
         """
-        urls = ",".join(client_url(each) for each in (*self._others, self._address))
+        urls = ",".join(client_url(address) for address in (*self._others, self._address))
         await asyncio.to_thread(remove_member, urls, self._tls, self._name, self._address)
 
-    async def _runs(self, address: str) -> bool:
+    async def _is_responding(self, address: str) -> bool:
         try:
             await self._members([address])
         except DrayError:
@@ -81,13 +83,15 @@ class OwnServer:
         return True
 
     async def _members(self, addresses: Sequence[str]) -> Sequence[Any]:
-        part = load_part("dray.scheduler.store.etcd.members", "scheduler")
-        asked = part.EtcdMembers([HostPort(each, STORE_PORT) for each in addresses], self._tls)
+        module = load_part("dray.scheduler.store.etcd.members", "scheduler")
+        api = module.EtcdMembers(
+            [HostPort(address, STORE_PORT) for address in addresses], self._tls
+        )
         try:
-            found: Sequence[Any] = await asked.list()
+            members: Sequence[Any] = await api.list()
         finally:
-            await asked.close()
-        return found
+            await api.close()
+        return members
 
 
 def own_server(layout: Layout, managers: Iterable[str]) -> OwnServer | None:

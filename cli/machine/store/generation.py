@@ -1,4 +1,4 @@
-"""Raises a cluster's generation, with an etcd that runs for nobody else meanwhile."""
+"""Increments the cluster's generation in restored etcd data, using a temporary private etcd."""
 
 from __future__ import annotations
 
@@ -27,30 +27,30 @@ LOOK_AGAIN_S: Final = 0.1
 
 def seen_generation(layout: Layout) -> int:
     """Return the highest generation that this machine's daemons have seen; 0: none."""
-    found = [0]
+    generations = [0]
     for file in (layout.data / "scheduler/scheduler.json", layout.node_data / "identity.json"):
         with contextlib.suppress(OSError, ValueError, KeyError, TypeError, IndexError):
-            found.append(int(json.loads(file.read_bytes())["epoch"][0]))
-    return max(found)
+            generations.append(int(json.loads(file.read_bytes())["epoch"][0]))
+    return max(generations)
 
 
 def raise_generation(layout: Layout, name: str, above: int) -> int:
-    """Raise the generation of the cluster in a machine's etcd data, and return it.
+    """Increment the cluster's generation in a host's etcd data, and return it.
 
-    Before any scheduler sees a store that may lack the last changes: with the old generation nodes
-    would refuse it.
+    This must happen before a scheduler sees a store that may lack the latest changes: nodes would
+    reject that scheduler if it had the old generation.
 
     Args:
-        layout: Paths of the data, keys and certificates; no etcd runs on them.
-        name: The machine's name among etcd's servers.
-        above: What `seen_generation` says.
+        layout: The paths of the data, keys and certificates; etcd must be stopped.
+        name: The etcd member's name.
+        above: The result of `seen_generation`, which the new generation exceeds.
 
     Raises:
         FailedPrecondition: etcd does not start, or holds no cluster.
     """
     init = load_part("dray.scheduler.init", "scheduler")
     files = layout.store_identity
-    with _etcd(layout, name) as (url, process, log):
+    with _temporary_etcd(layout, name) as (url, process, log):
         deadline_s = time.monotonic() + START_LIMIT_S
         while True:
             try:
@@ -66,17 +66,19 @@ def raise_generation(layout: Layout, name: str, above: int) -> int:
                 return int(cluster.generation)
             except (Unavailable, DeadlineExceeded) as error:
                 if process.poll() is not None or time.monotonic() > deadline_s:
-                    said = log.read_text(errors="replace").splitlines()
+                    log_lines = log.read_text(errors="replace").splitlines()
                     raise FailedPrecondition(
                         "etcd does not start with the restored data: "
-                        f"{said[-1] if said else error.message}"
+                        f"{log_lines[-1] if log_lines else error.message}"
                     ) from error
                 time.sleep(LOOK_AGAIN_S)
 
 
 @contextlib.contextmanager
-def _etcd(layout: Layout, name: str) -> Iterator[tuple[str, subprocess.Popen[bytes], Path]]:
-    """Run etcd on ports that nobody knows; yield its URL, its process and its log."""
+def _temporary_etcd(
+    layout: Layout, name: str
+) -> Iterator[tuple[str, subprocess.Popen[bytes], Path]]:
+    """Run etcd on random loopback ports; yield its URL, its process and its log."""
     client, peer = (f"https://{LOOPBACK}:{port}" for port in _free_ports())
     options = store_options(layout, name, LOOPBACK) | {
         "listen-client-urls": client,

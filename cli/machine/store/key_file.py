@@ -1,4 +1,4 @@
-"""Reads the keys that seal backups in place of a passphrase: on managers, those of the secrets."""
+"""Reads the keys that encrypt backups instead of a passphrase; on managers, the secrets keys."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ __all__ = ["read_key_file"]
 
 
 def read_key_file(path: Path) -> dict[int, bytes]:
-    """Return the keys of a file by their numbers, the one that seals first.
+    """Return a file's keys by number, the current encryption key first.
 
     Raises:
         FailedPrecondition: It cannot be read, or holds something else.
     """
-    part = load_part("dray.scheduler.api.core.sealing", "scheduler")
-    return {part.number_of(key): key for key in part.parted(part.read_keys(path))}
+    sealing = load_part("dray.scheduler.api.core.sealing", "scheduler")
+    return {sealing.number_of(key): key for key in sealing.parted(sealing.read_keys(path))}

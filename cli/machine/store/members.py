@@ -1,6 +1,6 @@
-"""Brings this machine's etcd into the cluster's, and takes servers out of it.
+"""Adds, promotes, moves and removes members of the managed etcd cluster.
 
-What talks to etcd is the scheduler's (`dray.scheduler.store.etcd.members`).
+These are blocking wrappers around `dray.scheduler.store.etcd.members`.
 """
 
 from __future__ import annotations
@@ -29,49 +29,49 @@ __all__ = [
 ]
 
 JOIN_WAIT_S = 60.0
-PROMOTE_WAIT_S = 300.0  # 2 GiB have to arrive first
+PROMOTE_WAIT_S = 300.0  # up to 2 GiB must be replicated first
 
 _T = TypeVar("_T")
 
 
 def holds_data(layout: Layout) -> bool:
-    """Return whether this machine's etcd has ever been a member: then it has a log."""
+    """Return whether the local etcd has ever been a member, that is, has a write-ahead log."""
     return any((layout.store_data / "member/wal").glob("*.wal"))
 
 
 def set_aside(layout: Layout, verb: str) -> None:
-    """Keep the data of a server that the others have forgotten where it does not find them."""
+    """Rename the data directory of a removed member, so that etcd starts empty."""
     if holds_data(layout):
-        kept = _kept(layout, verb)
+        kept = _set_aside_path(layout, verb)
         shutil.rmtree(kept, ignore_errors=True)
         layout.store_data.rename(kept)
 
 
 def take_back(layout: Layout, verb: str) -> None:
-    """Undo `set_aside` if nothing has taken the data's place: the command was broken off."""
-    kept = _kept(layout, verb)
+    """Undo `set_aside` if the command was interrupted before new data replaced the old."""
+    kept = _set_aside_path(layout, verb)
     if kept.exists() and not holds_data(layout):
         shutil.rmtree(layout.store_data, ignore_errors=True)
         kept.rename(layout.store_data)
 
 
-def _kept(layout: Layout, verb: str) -> Path:
+def _set_aside_path(layout: Layout, verb: str) -> Path:
     return layout.store_data.with_name(f"etcd.before-{verb}")
 
 
 def is_member(urls: str, tls: Tls, name: str) -> bool:
-    """Return whether a machine's etcd is one of the cluster's.
+    """Return whether the cluster's etcd has a member of this name.
 
     Args:
-        urls: Client URLs of the others.
-        tls: Certificate of the store's authority.
-        name: The machine's name.
+        urls: The client URLs of the other members.
+        tls: A client certificate from etcd's CA.
+        name: The member's name.
 
     Raises:
-        DrayError: Those of the store.
+        DrayError: etcd failed.
     """
-    members = _ask(urls, tls, lambda members: members.list())
-    return any(each.name == name for each in members)
+    members = _call_members_api(urls, tls, lambda members: members.list())
+    return any(member.name == name for member in members)
 
 
 def join_store(
@@ -83,89 +83,90 @@ def join_store(
     has_data: bool = False,
     wait_s: float = JOIN_WAIT_S,
 ) -> str:
-    """Add this machine's etcd to the others, without a vote, and return its initial cluster.
+    """Add the local etcd as a learner, and return its `initial-cluster` setting.
 
-    Put that into `store_settings`, start etcd, then call `promote_member`. A call that is repeated
-    finds what an earlier one did. If another machine joins before etcd has started, etcd refuses to
-    start: call it again, for new settings.
+    Pass that to `store_settings`, start etcd, then call `promote_member`. The call is idempotent.
+    If another host joins before etcd has started, etcd refuses to start: call this again for new
+    settings.
 
     Args:
-        urls: Client URLs of servers that run, with commas between them.
-        tls: Certificate of the store's authority.
-        name: This machine's name.
-        address: IP address at which the others find it.
-        has_data: What `holds_data` says. Without them a server that was a member comes as a new
-            one.
-        wait_s: How long to wait for another machine that is joining.
+        urls: The comma-separated client URLs of running members.
+        tls: A client certificate from etcd's CA.
+        name: This host's name.
+        address: Its advertised IP address.
+        has_data: The result of `holds_data`. A former member without data joins as a new one.
+        wait_s: How long to wait for another host that is joining.
 
     Raises:
-        AlreadyExists: Another machine has the name.
-        FailedPrecondition: Other managers are away, one is still joining, or the data are not of
-            this cluster.
-        DrayError: Those of the store.
+        AlreadyExists: Another host has the name.
+        FailedPrecondition: Other managers are down, one is still joining, or the data belongs to
+            another cluster.
+        DrayError: etcd failed.
     """
     url = peer_url(address)
-    cluster: str = _ask(
+    cluster: str = _call_members_api(
         urls, tls, lambda members: members.join(name, url, has_data=has_data, wait_s=wait_s)
     )
     return cluster
 
 
 def promote_member(urls: str, tls: Tls, address: str, *, wait_s: float = PROMOTE_WAIT_S) -> None:
-    """Wait until a machine's etcd has caught up with the others, and give it its vote.
+    """Wait until a learner has caught up, and promote it to a voting member.
 
     Args:
-        urls: Client URLs of the others: one that only learns cannot answer.
-        tls: Certificate of the store's authority.
-        address: The machine's.
-        wait_s: How long to wait.
+        urls: The client URLs of the other members; a learner cannot serve this call.
+        tls: A client certificate from etcd's CA.
+        address: The learner's IP address.
+        wait_s: The timeout.
 
     Raises:
-        NotFound: Its etcd is no member.
+        NotFound: It is not a member.
         DeadlineExceeded: It has not caught up in time.
-        DrayError: Those of the store.
+        DrayError: etcd failed.
     """
     url = peer_url(address)
-    _ask(urls, tls, lambda members: members.promote(url, wait_s=wait_s))
+    _call_members_api(urls, tls, lambda members: members.promote(url, wait_s=wait_s))
 
 
 def remove_member(urls: str, tls: Tls, name: str, address: str = "") -> bool:
-    """Take a machine's etcd out of the cluster for good; return whether it was in.
+    """Remove a host's etcd member; return whether it was a member.
 
     Args:
-        urls: Client URLs of the others.
-        tls: Certificate of the store's authority.
-        name: The machine's name.
-        address: Its IP address, if known: finds also one whose etcd has never started.
+        urls: The client URLs of the other members.
+        tls: A client certificate from etcd's CA.
+        name: The host's name.
+        address: Its IP address, if known; this also finds a member that never started.
 
     Raises:
-        FailedPrecondition: The others could no longer decide anything, or there are none.
-        DrayError: Those of the store.
+        FailedPrecondition: The others would lose quorum, or there are none.
+        DrayError: etcd failed.
     """
     url = peer_url(address) if address else ""
-    was_in: bool = _ask(urls, tls, lambda members: members.remove(name, url))
-    return was_in
+    was_member: bool = _call_members_api(urls, tls, lambda members: members.remove(name, url))
+    return was_member
 
 
 def move_member(urls: str, tls: Tls, name: str, address: str) -> bool:
-    """Tell the others the new address of a machine; return whether it is news.
+    """Update a member's peer URL; return whether it changed.
 
-    Before its etcd starts there: with new settings and a certificate for the address.
+    Call this before etcd starts at the address, with new settings and a certificate for it.
 
     Raises:
-        NotFound: No machine of that name is a member.
-        DrayError: Those of the store.
+        NotFound: There is no member of that name.
+        DrayError: etcd failed.
     """
-    is_news: bool = _ask(urls, tls, lambda members: members.move(name, peer_url(address)))
-    return is_news
+    has_changed: bool = _call_members_api(
+        urls, tls, lambda members: members.move(name, peer_url(address))
+    )
+    return has_changed
 
 
-def _ask(urls: str, tls: Tls, ask: Callable[[Any], Awaitable[_T]]) -> _T:
-    part = load_part("dray.scheduler.store.etcd.members", "scheduler")
+def _call_members_api(urls: str, tls: Tls, ask: Callable[[Any], Awaitable[_T]]) -> _T:
+    module = load_part("dray.scheduler.store.etcd.members", "scheduler")
     addresses = [url.address for url in parse_service_urls(urls)]
 
     async def act() -> _T:
-        members = part.EtcdMembers(addresses, tls)
+        members = module.EtcdMembers(addresses, tls)
         try:
             return await ask(members)
         finally:

@@ -1,7 +1,7 @@
-"""Restores a cluster's etcd on this machine from a backup.
+"""Restores a cluster's etcd on this host from a backup.
 
-All is prepared beside what the machine has, and takes its place at the end. The old cluster's other
-servers are not members of the new one: they join again.
+Everything is prepared in a staging directory and swapped in at the end. The old cluster's other
+etcd members are not part of the restored one and must join again.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ RESTORE_LIMIT_S: Final = 1_800.0
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """What was restored.
+    """The result of a restore.
 
     Attributes:
         made_unix_s: When the backup was made.
-        generation: The cluster's generation from now on.
-        replaced: Folder of the keys and data that the machine had before; None: it had none.
+        generation: The cluster's new generation.
+        replaced: The directory with the host's previous keys and data; None if it had none.
     """
 
     made_unix_s: float
@@ -72,52 +72,52 @@ def restore(
     """
     _refuse_running(layout)
     home = layout.manager.resolve()  # it may be a link to another disk, and stays there
-    is_mount = home.is_mount()  # then nothing beside it is on the same disk
+    is_mount = home.is_mount()  # then its siblings are on another disk
     replaced = home / "before-restore" if is_mount else home.with_name("manager.before-restore")
-    beside = Layout(home / "restore" if is_mount else home.with_name("restore"))
-    shutil.rmtree(beside.root, ignore_errors=True)
+    staging = Layout(home / "restore" if is_mount else home.with_name("restore"))
+    shutil.rmtree(staging.root, ignore_errors=True)
     try:
-        beside.manager.mkdir(mode=0o700, parents=True)
-        snapshot = beside.manager / "snapshot.db"
-        made_unix_s = _unpack(file, secret, beside, snapshot)
-        restore_data(snapshot, beside, name, address)
+        staging.manager.mkdir(mode=0o700, parents=True)
+        snapshot = staging.manager / "snapshot.db"
+        made_unix_s = _unpack(file, secret, staging, snapshot)
+        restore_data(snapshot, staging, name, address)
         snapshot.unlink()
-        issue_store_certificate(beside, read_store_authority(beside), address, now_unix_s)
-        generation = raise_generation(beside, name, seen_generation(layout))
+        issue_store_certificate(staging, read_store_authority(staging), address, now_unix_s)
+        generation = raise_generation(staging, name, seen_generation(layout))
         has_old = home.exists()
         if has_old:
-            _keep_earlier(replaced)
+            _keep_earlier_copy(replaced)
         if is_mount:
-            _exchange(home, beside, replaced)
+            _swap_contents(home, staging, replaced)
         else:
             if has_old:
                 home.rename(replaced)
-            beside.manager.rename(home)
+            staging.manager.rename(home)
         older = replaced / layout.backups.name
         if older.exists():  # one of them may be wanted next
             older.rename(layout.backups)
     finally:
-        shutil.rmtree(beside.root, ignore_errors=True)
+        shutil.rmtree(staging.root, ignore_errors=True)
     layout.settings.mkdir(parents=True, exist_ok=True)
     write_file(layout.store_settings, store_settings(layout, name, address).encode(), 0o644)
     return Restored(made_unix_s, generation, replaced if has_old else None)
 
 
-def _keep_earlier(replaced: Path) -> None:
-    """Number what an earlier restore has set aside: after a wrong backup it is the only copy."""
+def _keep_earlier_copy(replaced: Path) -> None:
+    """Rename what an earlier restore set aside: after a wrong restore it is the only copy."""
     if replaced.exists():
         paths = (replaced.with_name(f"{replaced.name}-{number}") for number in itertools.count(1))
         replaced.rename(next(path for path in paths if not path.exists()))
 
 
-def _exchange(home: Path, beside: Layout, replaced: Path) -> None:
-    """Exchange what is in a folder that cannot be renamed."""
-    stay = {beside.root, home / "lost+found", *home.glob(f"{replaced.name}-*")}
+def _swap_contents(home: Path, staging: Layout, replaced: Path) -> None:
+    """Swap the contents of a mount point, which cannot be renamed itself."""
+    stay = {staging.root, home / "lost+found", *home.glob(f"{replaced.name}-*")}
     old = [path for path in home.iterdir() if path not in stay]
     replaced.mkdir(mode=0o700)
     for path in old:
         path.rename(replaced / path.name)
-    for path in list(beside.manager.iterdir()):
+    for path in list(staging.manager.iterdir()):
         path.rename(home / path.name)
 
 
@@ -149,7 +149,7 @@ def _unpack(file: Path, secret: Secret, layout: Layout, snapshot: Path) -> float
             if name not in keys:
                 raise InvalidRequest(f"{file} lacks {name}")
             write_file(path, keys[name])
-        _write(snapshot, first[end:], parts)
+        _write_snapshot(snapshot, first[end:], parts)
     return made_unix_s
 
 
@@ -162,7 +162,7 @@ def _read_manifest(text: bytes, file: Path) -> tuple[float, dict[str, bytes]]:
         raise InvalidRequest(f"{file} was made by a newer release of dray") from error
 
 
-def _write(path: Path, first: bytes, rest: Iterator[bytes]) -> None:
+def _write_snapshot(path: Path, first: bytes, rest: Iterator[bytes]) -> None:
     descriptor = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_EXCL | os.O_CLOEXEC, 0o600)
     with os.fdopen(descriptor, "wb") as file:
         file.write(first)
@@ -172,7 +172,7 @@ def _write(path: Path, first: bytes, rest: Iterator[bytes]) -> None:
 def restore_data(
     snapshot: Path, layout: Layout, name: str, address: str, *, has_digest: bool = True
 ) -> None:
-    """Make etcd's data of a snapshot, with this machine as the only member.
+    """Create etcd's data directory from a snapshot, with this host as the only member.
 
     Args:
         snapshot: The snapshot, or the database of an etcd that does not run.
@@ -192,7 +192,7 @@ def restore_data(
             hint="install it: apt install etcd-client",
         )
     url = peer_url(address)
-    # A token of its own: servers of the cluster as it was must not take this one for a member.
+    # A new token, so that members of the old cluster do not accept this one as a peer.
     options = {
         "data-dir": str(layout.store_data),
         "name": name,
@@ -203,9 +203,11 @@ def restore_data(
     command = [program, "snapshot", "restore", str(snapshot)]
     command += [f"--{option}={value}" for option, value in options.items()]
     command += [] if has_digest else ["--skip-hash-check"]
-    done = subprocess.run(
+    result = subprocess.run(
         command, capture_output=True, text=True, timeout=RESTORE_LIMIT_S, check=False
     )
-    if done.returncode:
-        said = (done.stderr.strip() or done.stdout.strip()).splitlines()
-        raise FailedPrecondition(f"{Path(program).name} failed: {said[-1] if said else 'silently'}")
+    if result.returncode:
+        output = (result.stderr.strip() or result.stdout.strip()).splitlines()
+        raise FailedPrecondition(
+            f"{Path(program).name} failed: {output[-1] if output else 'silently'}"
+        )

@@ -1,7 +1,7 @@
-"""Writes etcd's own configuration file.
+"""Generates etcd's configuration file, URLs and command line.
 
-Only options that etcd 3.4 to 3.6 have. How often servers say that they live, and how long they wait
-for it, is left as etcd has it: schedulers count on a new leader after 1 to 2 s.
+Only options that etcd 3.4 to 3.6 all have are used. The election timeout is etcd's default:
+schedulers count on a new etcd leader after 1 to 2 s.
 """
 
 from __future__ import annotations
@@ -29,9 +29,14 @@ __all__ = [
 
 LOOPBACK: Final = "127.0.0.1"
 QUOTA_BYTES: Final = 2 * 1024**3
-_HEAD: Final = "# Settings of etcd. dray writes this file; etcd reads it when it starts.\n"
-# etcd 3.4 starts on these only if it is told so, with Go's name of the processor.
-_PROCESSORS: Final = {"aarch64": "arm64", "armv7l": "arm", "riscv64": "riscv64", "s390x": "s390x"}
+_HEADER: Final = "# Settings of etcd. dray writes this file; etcd reads it when it starts.\n"
+# On these, etcd 3.4 starts only with ETCD_UNSUPPORTED_ARCH set to Go's name for them.
+_UNSUPPORTED_ARCHITECTURES: Final = {
+    "aarch64": "arm64",
+    "armv7l": "arm",
+    "riscv64": "riscv64",
+    "s390x": "s390x",
+}
 
 
 def client_url(address: str) -> str:
@@ -55,7 +60,7 @@ def store_settings(layout: Layout, name: str, address: str, initial_cluster: str
             there are data etcd takes the members from them.
     """
     options = store_options(layout, name, address, initial_cluster)
-    return _HEAD + yaml.safe_dump(options, sort_keys=False)
+    return _HEADER + yaml.safe_dump(options, sort_keys=False)
 
 
 def store_options(
@@ -85,7 +90,7 @@ def store_options(
         "initial-cluster-state": "existing" if initial_cluster else "new",
         "client-transport-security": security,
         "peer-transport-security": dict(security),
-        "strict-reconfig-check": True,  # no change of members that costs the majority
+        "strict-reconfig-check": True,  # reject membership changes that lose quorum
         "pre-vote": True,  # a server that comes back does not depose the leader
         "quota-backend-bytes": QUOTA_BYTES,
         "auto-compaction-retention": "0",  # schedulers compact
@@ -99,7 +104,7 @@ def store_options(
 
 
 def known_as(layout: Layout) -> tuple[str, str]:
-    """Return this machine's name and address in its settings of etcd; empty: it has none."""
+    """Return the member name and address in the local etcd's settings; empty without any."""
     try:
         options = yaml.safe_load(layout.store_settings.read_bytes())
         url = parse_service_url(options["initial-advertise-peer-urls"])
@@ -111,5 +116,5 @@ def known_as(layout: Layout) -> tuple[str, str]:
 def store_command(settings: Path) -> tuple[str, ...]:
     """Return what starts etcd with a file of settings."""
     command = ("etcd", "--config-file", str(settings))
-    processor = _PROCESSORS.get(platform.machine())
+    processor = _UNSUPPORTED_ARCHITECTURES.get(platform.machine())
     return ("env", f"ETCD_UNSUPPORTED_ARCH={processor}", *command) if processor else command

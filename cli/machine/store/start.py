@@ -1,6 +1,6 @@
-"""Starts etcd in place of this process, with a certificate that lasts: `python -m … SETTINGS`.
+"""Renews etcd's certificate if due, then execs etcd: `python -m … SETTINGS`.
 
-Managers have the authority's key, so one that was off for years comes back by itself.
+Managers hold the CA's key, so one that was off for years recovers by itself.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ POLL_INTERVAL_S: Final = 2.0
 
 
 def main(settings: Path) -> None:
-    """Renew what is due, and become etcd."""
+    """Renew the certificate if it is due, and replace this process with etcd."""
     layout = Layout(settings.parents[2])
     assert layout.store_settings == settings, settings
     _wait_while_superseded(layout)

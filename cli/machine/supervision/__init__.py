@@ -1,1 +1,1 @@
-"""Starts the daemons of this machine and keeps them running, with systemd or without."""
+"""Starts this host's daemons and keeps them running, with systemd or without."""

@@ -1,7 +1,7 @@
-"""The socket through which other commands on a machine tell `dray run` what to do.
+"""Implements the control socket through which other commands send requests to `dray run`.
 
-One message asks, one answers, and then the connection ends. A socket rather than a file, because
-who stops a daemon has to know when it has ended, and because it tells whether anybody listens.
+Each connection carries one request and one response. It is a socket rather than a file because a
+caller that stops a daemon must learn when it has exited, and whether `dray run` is running at all.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from dray.errors import Unavailable
 
 __all__ = ["ask", "listening", "serve"]
 
-MESSAGE_BYTES_MAX: Final = 65_536  # the end of a log is the longest
-ASK_LIMIT_S: Final = 5.0  # from a connection to its question
-ANSWER_LIMIT_S: Final = 300.0  # some daemons may take a minute and a half to end
+MESSAGE_BYTES_MAX: Final = 65_536  # the longest message is a log tail
+ASK_LIMIT_S: Final = 5.0  # from accepting a connection to its request
+ANSWER_LIMIT_S: Final = 300.0  # some daemons may take 90 s to stop
 BACKLOG: Final = 16
-_DONE: Final = b"done "  # before each answer: an empty message would mean that nobody answers
+_RESPONSE_PREFIX: Final = b"done "  # an empty message would look like a closed connection
 
 
 @contextlib.asynccontextmanager
 async def listening(path: Path) -> AsyncIterator[socket.socket]:
-    """Listen at a path, for root alone, while the block runs. Whoever calls has it to itself."""
+    """Listen on a root-only socket while the block runs. The caller must hold the lock."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as server:
         server.setblocking(False)
         await asyncio.to_thread(_bind, server, path)
@@ -38,33 +38,35 @@ async def listening(path: Path) -> AsyncIterator[socket.socket]:
 
 
 def _bind(server: socket.socket, path: Path) -> None:
-    path.unlink(missing_ok=True)  # of one that was killed
+    path.unlink(missing_ok=True)  # left by a killed process
     server.bind(str(path))
     os.chmod(path, 0o600)  # nobody can connect before `listen`
     server.listen(BACKLOG)
 
 
 async def serve(server: socket.socket, answer: Callable[[str], Awaitable[str]]) -> None:
-    """Answer one question after the other; never returns."""
+    """Serve requests one at a time; never returns."""
     loop = asyncio.get_running_loop()
     while True:
         connection, _ = await loop.sock_accept(server)
         with connection:
             try:
                 async with asyncio.timeout(ASK_LIMIT_S):
-                    question = await loop.sock_recv(connection, MESSAGE_BYTES_MAX)
+                    request = await loop.sock_recv(connection, MESSAGE_BYTES_MAX)
             except (ConnectionError, TimeoutError):
                 continue
-            said = await answer(question.decode(errors="replace"))
-            with contextlib.suppress(ConnectionError):  # who asked does not wait any more
-                await loop.sock_sendall(connection, (_DONE + said.encode())[:MESSAGE_BYTES_MAX])
+            response = await answer(request.decode(errors="replace"))
+            with contextlib.suppress(ConnectionError):  # the client has stopped waiting
+                await loop.sock_sendall(
+                    connection, (_RESPONSE_PREFIX + response.encode())[:MESSAGE_BYTES_MAX]
+                )
 
 
 async def ask(path: Path, question: str) -> str | None:
-    """Return the answer to a question; None: nobody listens there.
+    """Send a request and return the response; None if nothing listens on the socket.
 
     Raises:
-        Unavailable: Who listened has ended before it answered, or takes too long.
+        Unavailable: The server exited before responding, or timed out.
     """
     loop = asyncio.get_running_loop()
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as connection:
@@ -76,9 +78,9 @@ async def ask(path: Path, question: str) -> str | None:
         try:
             await loop.sock_sendall(connection, question.encode())
             async with asyncio.timeout(ANSWER_LIMIT_S):
-                answer = await loop.sock_recv(connection, MESSAGE_BYTES_MAX)
+                response = await loop.sock_recv(connection, MESSAGE_BYTES_MAX)
         except (ConnectionError, TimeoutError):
-            answer = b""
-    if not answer.startswith(_DONE):
+            response = b""
+    if not response.startswith(_RESPONSE_PREFIX):
         raise Unavailable(f"`dray run` has not answered to {question!r}")
-    return answer.removeprefix(_DONE).decode(errors="replace")
+    return response.removeprefix(_RESPONSE_PREFIX).decode(errors="replace")

@@ -1,4 +1,4 @@
-"""The daemons of a machine: which settings each needs, and what starts it."""
+"""Lists a host's daemons with their settings files and command lines."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ __all__ = ["Daemon", "daemons_of"]
 
 @dataclass(frozen=True, slots=True)
 class Daemon:
-    """A daemon that a machine may have.
+    """A daemon that a host may run.
 
     Attributes:
-        name: What people and `Services` call it.
-        settings: Its file; a machine that has the file has the daemon.
+        name: Its name in messages and in `Services`.
+        settings: Its settings file; a host runs the daemon if the file exists.
         command: Its command line.
-        sockets: Where others connect to it: it is started by the first who does, and given them by
-            `--listeners`. They stay when it ends. Empty: it always runs.
+        sockets: For socket activation: the first connection starts the daemon, which gets them
+            through `--listeners`, and they outlive it. Empty if it always runs.
         stop_limit_s: From SIGTERM to SIGKILL, as in its systemd unit.
     """
 
@@ -34,7 +34,7 @@ class Daemon:
 
 
 def daemons_of(layout: Layout) -> tuple[Daemon, ...]:
-    """Return all that a machine may have, in the order of their start."""
+    """Return all daemons that a host may run, in start order."""
     store = layout.store_settings
     start = (sys.executable, "-P", "-m", "dray.cli.machine.store.start", str(store))
     etcd = Daemon("etcd", store, start, stop_limit_s=10.0)
@@ -45,8 +45,13 @@ def daemons_of(layout: Layout) -> tuple[Daemon, ...]:
         (*DRAY, "docker-api", "--config", str(settings)),
         tuple(layout.root / "run/dray" / name for name in (ALL_CALLS, QUESTIONS)),
     )
-    return etcd, _own("scheduler", layout.scheduler_settings), api, _own("node", settings)
+    return (
+        etcd,
+        _dray_daemon("scheduler", layout.scheduler_settings),
+        api,
+        _dray_daemon("node", settings),
+    )
 
 
-def _own(name: str, settings: Path) -> Daemon:
+def _dray_daemon(name: str, settings: Path) -> Daemon:
     return Daemon(name, settings, (*DRAY, name, "run", "--config", str(settings)))

@@ -1,4 +1,4 @@
-"""`dray run`: the daemons of this machine under one process in the foreground."""
+"""Runs this host's daemons under one foreground process, for `dray run` without systemd."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ NOTHING_YET: Final = "this machine is not in a cluster yet: `dray init` or `dray
 
 
 async def run_daemons(layout: Layout, say: Callable[[str], None]) -> None:
-    """Run what this machine has settings for until this is cancelled; then end it in order.
+    """Run the configured daemons until cancelled, then stop them in order.
 
     Raises:
-        FailedPrecondition: Somebody else runs it: systemd, or another `dray run`.
+        FailedPrecondition: systemd or another `dray run` manages them.
     """
     lock = await asyncio.to_thread(_prepare, layout)
     daemons = daemons_of(layout)
@@ -33,8 +33,8 @@ async def run_daemons(layout: Layout, say: Callable[[str], None]) -> None:
 
     async def answer(question: str) -> str:
         verb, _, name = question.partition(" ")
-        if not any(each.name == name for each in daemons):
-            return ""  # one of a later release
+        if not any(daemon.name == name for daemon in daemons):
+            return ""  # a daemon of a later release
         match verb:
             case "has":
                 return name
@@ -48,7 +48,7 @@ async def run_daemons(layout: Layout, say: Callable[[str], None]) -> None:
                 return await supervisor.failure(name)
         return ""
 
-    if not await asyncio.to_thread(lambda: any(each.settings.exists() for each in daemons)):
+    if not await asyncio.to_thread(lambda: any(daemon.settings.exists() for daemon in daemons)):
         say(NOTHING_YET)
     try:
         async with listening(control_socket(layout)) as server, asyncio.TaskGroup() as group:
@@ -62,7 +62,7 @@ async def run_daemons(layout: Layout, say: Callable[[str], None]) -> None:
 
 
 def _prepare(layout: Layout) -> int:
-    """Make sure that nobody else runs the daemons; return the file that says so to others."""
+    """Check that nothing else manages the daemons; take the lock and return its descriptor."""
     if has_systemd(layout):
         raise FailedPrecondition(
             "systemd runs the daemons of this machine", hint="systemctl status 'dray-*'"

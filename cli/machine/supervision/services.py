@@ -1,4 +1,4 @@
-"""Starts and stops the daemons of this machine: by systemd, or by whoever runs `dray run`."""
+"""Starts and stops this host's daemons, through systemd or through `dray run`."""
 
 from __future__ import annotations
 
@@ -27,29 +27,29 @@ __all__ = [
 ]
 
 LOG_LINES_SHOWN: Final = 15
-CALL_LIMIT_S: Final = 300.0  # a daemon may take a minute and a half to end, the node's also longer
-NOT_LOADED: Final = 5  # exit status of `systemctl stop` for a unit that there is not
-# What a unit comes after when the machine starts is there when somebody types a command. systemd
-# would still wait for it, on some machines two minutes: for a network card without a cable.
+CALL_LIMIT_S: Final = 300.0  # a daemon may take 90 s to stop, the node even longer
+NOT_LOADED: Final = 5  # exit status of `systemctl stop` for an unknown unit
+# A unit's boot dependencies are met by the time a user types a command. systemd would still wait
+# for them, on some hosts for two minutes, such as for an unplugged network card.
 AT_ONCE: Final = "--job-mode=ignore-dependencies"
-FIRST_SOCKET: Final = 3  # number of the first that a unit hands over: `sd_listen_fds`
+FIRST_SOCKET: Final = 3  # the first descriptor that systemd passes: `sd_listen_fds`
 PACKAGED: Final = Path(__file__).parents[1] / "units"
-# `dray run` goes on through an upgrade. One of a former release ends, with all its daemons, when it
-# is to start one that it does not know.
+# `dray run` keeps running through an upgrade. An older release exits, with all its daemons, when it
+# is asked to start one that it does not know.
 _ALWAYS_KNOWN: Final = frozenset({"etcd", "scheduler", "node"})
 
 
 class Services(Protocol):
-    """The daemons of this machine: "etcd", "scheduler", "docker-api" and "node"."""
+    """Controls this host's daemons: "etcd", "scheduler", "docker-api" and "node"."""
 
     async def start(self, name: str) -> None:
-        """Start a daemon, now and whenever the machine starts; wait for nothing but the start."""
+        """Start a daemon, now and at every boot; do not wait until it is ready."""
 
     async def stop(self, name: str) -> None:
-        """End a daemon for good; return when it has ended. It may never have been there."""
+        """Stop and disable a daemon, and wait until it has exited. It may not exist."""
 
     async def restart(self, name: str) -> None:
-        """End a daemon and start it again."""
+        """Restart a daemon."""
 
     async def failure(self, name: str) -> str:
         """Return the last lines of a daemon's log, for an error message; empty if it runs."""
@@ -80,7 +80,7 @@ class Systemd:
     """The daemons as units of systemd."""
 
     def __init__(self, layout: Layout, call: Call = _call) -> None:
-        """Change nothing yet; `call` runs systemd's commands."""
+        """Use `call` to run systemd's commands."""
         self._units = layout.root / "etc/systemd/system"
         self._daemons = {daemon.name: daemon for daemon in daemons_of(layout)}
         self._call = call
@@ -94,16 +94,16 @@ class Systemd:
         """
         if name == "docker-api" and await asyncio.to_thread(has_own_api, self._units):
             raise FailedPrecondition(
-                f"{self._units / _unit(name)} is not dray's own and is kept, so this machine "
+                f"{self._units / _unit_name(name)} is not dray's own and is kept, so this machine "
                 "does not serve the Docker API of its cluster",
                 hint=f"rename yours, and run `{sys.executable} -P -m dray.cli.machine.packaged "
                 "complete`",
             )
         await asyncio.to_thread(self._install, self._daemons[name])
         first, *_ = self._units_of(name)
-        await self._control("daemon-reload")
-        await self._control("enable", first)
-        await self._control("start", AT_ONCE, first)
+        await self._systemctl("daemon-reload")
+        await self._systemctl("enable", first)
+        await self._systemctl("start", AT_ONCE, first)
 
     async def stop(self, name: str) -> None:
         """Stop, disable and remove a unit.
@@ -114,13 +114,13 @@ class Systemd:
         if name == "docker-api" and await asyncio.to_thread(has_own_api, self._units):
             return
         units = self._units_of(name)
-        await self._control("stop", *units, also=NOT_LOADED)
-        files = [self._units / each for each in units]
+        await self._systemctl("stop", *units, also=NOT_LOADED)
+        files = [self._units / unit for unit in units]
         if await asyncio.to_thread(files[0].exists):
-            await self._control("disable", units[0])
+            await self._systemctl("disable", units[0])
             for file in files:
                 await asyncio.to_thread(file.unlink, missing_ok=True)
-            await self._control("daemon-reload")
+            await self._systemctl("daemon-reload")
 
     async def restart(self, name: str) -> None:
         """Restart a unit.
@@ -128,26 +128,28 @@ class Systemd:
         Raises:
             FailedPrecondition: systemd refuses.
         """
-        await self._control("restart", AT_ONCE, _unit(name))
+        await self._systemctl("restart", AT_ONCE, _unit_name(name))
 
     async def failure(self, name: str) -> str:
         """Return the end of a unit's journal; an empty text if the unit runs."""
         properties = ",".join(STATE_PROPERTIES)
-        _, state = await self._call("systemctl", "show", f"--property={properties}", _unit(name))
+        _, state = await self._call(
+            "systemctl", "show", f"--property={properties}", _unit_name(name)
+        )
         if runs(state, time.monotonic()):
             return ""
-        shown = ("--quiet", "--no-pager", "--output=cat", f"--lines={LOG_LINES_SHOWN}")
-        # What the daemon says; else what systemd says of it, such as that it cannot be run.
-        for whose in (f"_SYSTEMD_UNIT={_unit(name)}", f"--unit={_unit(name)}"):
-            _, lines = await self._call("journalctl", *shown, whose)
+        options = ("--quiet", "--no-pager", "--output=cat", f"--lines={LOG_LINES_SHOWN}")
+        # The daemon's own output; else systemd's messages, such as a failure to execute it.
+        for selector in (f"_SYSTEMD_UNIT={_unit_name(name)}", f"--unit={_unit_name(name)}"):
+            _, lines = await self._call("journalctl", *options, selector)
             if lines:
                 return lines
-        return f"{_unit(name)} does not run, and has no output"
+        return f"{_unit_name(name)} does not run, and has no output"
 
     def _units_of(self, name: str) -> tuple[str, ...]:
         """Return a daemon's units; the first is what starts with the machine."""
         sockets = (f"dray-{name}.socket",) if self._daemons[name].sockets else ()
-        return (*sockets, _unit(name))
+        return (*sockets, _unit_name(name))
 
     def _install(self, daemon: Daemon) -> None:
         program = shutil.which(daemon.command[0])
@@ -164,24 +166,24 @@ class Systemd:
             command = (*command, "--listeners", ",".join(map(str, numbers)))
         (packaged,) = PACKAGED.rglob(name)
         (self._units / name).write_text(unit_text(packaged.read_text("utf-8"), command), "utf-8")
-        for each in sockets:
-            (packaged,) = PACKAGED.rglob(each)
-            (self._units / each).write_text(packaged.read_text("utf-8"), "utf-8")
+        for socket_unit in sockets:
+            (packaged,) = PACKAGED.rglob(socket_unit)
+            (self._units / socket_unit).write_text(packaged.read_text("utf-8"), "utf-8")
 
-    async def _control(self, *words: str, also: int = 0) -> None:
+    async def _systemctl(self, *words: str, also: int = 0) -> None:
         status, output = await self._call("systemctl", "--quiet", *words)
         if status not in (0, also):
             raise FailedPrecondition(f"systemctl {' '.join(words)}: {output}")
 
 
 class Unattended:
-    """The daemons on a machine without systemd: `dray run` runs them, once somebody starts it.
+    """Controls the daemons through `dray run`, on a host without systemd.
 
-    What a machine has is what it has settings for, so nothing else is kept.
+    The settings files determine which daemons a host has, so no other state is kept.
     """
 
     def __init__(self, layout: Layout) -> None:
-        """Change nothing yet."""
+        """Use the host's control socket."""
         self._socket = control_socket(layout)
 
     async def is_attended(self) -> bool:
@@ -222,14 +224,14 @@ def has_systemd(layout: Layout) -> bool:
 
 
 def has_own_api(units: Path) -> bool:
-    """Return whether somebody has written the unit of Docker's API, as the manual once told them.
+    """Return whether the Docker API's unit was written by hand, as an older manual advised.
 
-    It serves a socket that their containers have mounted.
+    Such a unit serves a socket that the user's containers have mounted.
 
     Args:
-        units: Folder of the machine's units.
+        units: The directory of the host's units.
     """
-    file = units / _unit("docker-api")
+    file = units / _unit_name("docker-api")
     return file.is_file() and "--listeners" not in file.read_text("utf-8", "replace")
 
 
@@ -238,5 +240,5 @@ def control_socket(layout: Layout) -> Path:
     return layout.root / "run/dray-run.sock"
 
 
-def _unit(name: str) -> str:
+def _unit_name(name: str) -> str:
     return f"dray-{name}.service"

@@ -1,7 +1,7 @@
-"""Keeps the daemons of a machine running where no init system does: the work of `dray run`.
+"""Supervises a host's daemons for `dray run`, where no init system does.
 
-A daemon runs because its settings are there. It is started again with a back-off however often it
-ends, because each waits by itself for what it needs. Nobody but `stop` ends one.
+A daemon runs if its settings file exists. It is restarted with backoff however often it exits,
+because each daemon waits for its own dependencies. Only `stop` ends one.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ from dray.retry import Backoff
 __all__ = ["Supervisor"]
 
 LOOK_EVERY_S: Final = 0.25  # for new settings and long logs
-SAID_CHARS_MAX: Final = 200  # of the last line of a daemon that has ended
-HEALTHY_AFTER_S: Final = 60.0  # what ran this long starts its back-off again
+SAID_CHARS_MAX: Final = 200  # of an exited daemon's last log line
+HEALTHY_AFTER_S: Final = 60.0  # running this long resets the backoff
 RESTART: Final = Backoff(first_s=0.5, max_s=10.0)
-# The node says goodbye to the next leader, and that one stores it.
+# The node reports its shutdown to the next leader, which stores it in etcd.
 END_ORDER: Final = ("docker-api", "scheduler", "node", "etcd")
 
 
 @dataclass(slots=True)
-class _Kept:
-    """A daemon that is kept running.
+class _Supervised:
+    """The state of a supervised daemon.
 
     Attributes:
-        task: Keeps it running until it is cancelled.
-        restarts: How often it was started again.
-        up_since_s: When its process was started, by the loop's clock; None: there is none now.
-        is_wanted_now: Ends the wait until it is started again.
+        task: Keeps it running until cancelled.
+        restarts: How often it was restarted.
+        up_since_s: When its process started, by the loop's clock; None if it is not running.
+        is_wanted_now: Set to cut the restart delay short.
     """
 
     task: asyncio.Task[None]
@@ -50,15 +50,15 @@ class _Kept:
 
 
 @dataclass(frozen=True, slots=True)
-class _Opened:
-    """The sockets of a daemon, and what closes and removes them."""
+class _ActivationSockets:
+    """A socket-activated daemon's listeners, and the stack that closes and removes them."""
 
     listeners: list[socket.socket]
     files: contextlib.ExitStack
 
 
 class Supervisor:
-    """The daemons of one machine."""
+    """Starts, restarts and stops the daemons of one host."""
 
     def __init__(
         self,
@@ -68,74 +68,74 @@ class Supervisor:
         rng: random.Random,
         restart: Backoff = RESTART,
     ) -> None:
-        """Start nothing yet.
+        """Create the supervisor without starting anything.
 
         Args:
-            daemons: All that the machine may have, in the order of their start.
-            logs: Directory of their logs.
-            say: Gets a line for every start and end.
-            rng: Draws the jitter of the back-off.
-            restart: How long to wait before a daemon is started again.
+            daemons: All daemons that the host may run, in start order.
+            logs: The directory for their logs.
+            say: Receives a line for every start and exit.
+            rng: The source of the backoff's jitter.
+            restart: The delay before a restart.
         """
         self._daemons = {daemon.name: daemon for daemon in daemons}
         self._logs = logs
-        self._say = say
+        self._report = say
         self._rng = rng
         self._restart = restart
-        self._kept: dict[str, _Kept] = {}
+        self._supervised: dict[str, _Supervised] = {}
         self._stopped: set[str] = set()  # by `stop`, while their settings are still there
-        self._sockets: dict[str, _Opened] = {}  # of daemons that run when asked
+        self._sockets: dict[str, _ActivationSockets] = {}  # of socket-activated daemons
 
     async def follow(self) -> None:
-        """Start each daemon once its settings are there, one a look, in order; never returns."""
+        """Start each daemon once its settings exist, one per poll, in order; never returns."""
         while True:
-            present = await asyncio.to_thread(self._look)
+            present = await asyncio.to_thread(self._poll_settings)
             self._stopped &= present
-            for kept in self._kept.values():
-                if kept.task.done() and not kept.task.cancelled():
-                    kept.task.result()  # a bug: it shall be seen
-            new = present - self._stopped - self._kept.keys()
+            for supervised in self._supervised.values():
+                if supervised.task.done() and not supervised.task.cancelled():
+                    supervised.task.result()  # re-raise a bug
+            new = present - self._stopped - self._supervised.keys()
             if first := next((name for name in self._daemons if name in new), ""):
-                self._keep(first)
+                self._supervise(first)
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def start(self, name: str) -> None:
         """Start a daemon, also one that was stopped; one that runs goes on."""
         self._stopped.discard(name)
-        self._keep(name)
-        self._kept[name].restarts = 0
-        self._kept[name].is_wanted_now.set()
+        self._supervise(name)
+        self._supervised[name].restarts = 0
+        self._supervised[name].is_wanted_now.set()
 
     async def stop(self, name: str) -> None:
         """End a daemon; it stays away until it is started, or its settings are recreated."""
         self._stopped.add(name)
-        await self._end(name)
-        await self._close(name)
+        await self._stop_daemon(name)
+        await self._close_sockets(name)
 
     async def restart(self, name: str) -> None:
         """End a daemon and start it again; containers have mounted its sockets, which stay."""
-        await self._end(name)
+        await self._stop_daemon(name)
         await self.start(name)
 
     async def failure(self, name: str) -> str:
         """Return the last lines of a daemon's log; an empty text if it runs."""
-        kept = self._kept.get(name)
-        if kept is not None and name in self._sockets:
+        supervised = self._supervised.get(name)
+        if supervised is not None and name in self._sockets:
             return ""
-        if kept is not None and kept.up_since_s is not None:
-            up_s = asyncio.get_running_loop().time() - kept.up_since_s
-            if settled(kept.restarts, up_s):
+        if supervised is not None and supervised.up_since_s is not None:
+            up_s = asyncio.get_running_loop().time() - supervised.up_since_s
+            if settled(supervised.restarts, up_s):
                 return ""
         lines = await asyncio.to_thread(last_lines, self._log_of(name))
         return "\n".join(lines) or f"{name} does not run, and has no output"
 
     async def end(self) -> None:
-        """End all daemons, one after the other. Containers keep running."""
+        """Stop all daemons, one after the other. Containers keep running."""
         for name in END_ORDER:
-            await self._end(name)
-            await self._close(name)
+            await self._stop_daemon(name)
+            await self._close_sockets(name)
 
-    def _look(self) -> set[str]:
+    def _poll_settings(self) -> set[str]:
         """Return which daemons have settings, and keep their logs short."""
         for name in self._daemons:
             trim_log(self._log_of(name))
@@ -149,95 +149,95 @@ class Supervisor:
     def _log_of(self, name: str) -> Path:
         return self._logs / f"{name}.log"
 
-    def _keep(self, name: str) -> None:
-        if name not in self._kept:
+    def _supervise(self, name: str) -> None:
+        if name not in self._supervised:
             task = asyncio.create_task(self._keep_running(self._daemons[name]), name=name)
-            self._kept[name] = _Kept(task)
+            self._supervised[name] = _Supervised(task)
 
-    async def _end(self, name: str) -> None:
-        kept = self._kept.get(name)
-        if kept is None:
+    async def _stop_daemon(self, name: str) -> None:
+        supervised = self._supervised.get(name)
+        if supervised is None:
             return
-        if not kept.task.cancelling():  # else it is ending, and must not be disturbed
-            kept.task.cancel()
-        await asyncio.wait({kept.task})
-        del self._kept[name]  # only now: nobody starts a second one beside it
-        self._say(f"{name:<10} stopped")
+        if not supervised.task.cancelling():  # else it is ending, and must not be disturbed
+            supervised.task.cancel()
+        await asyncio.wait({supervised.task})
+        del self._supervised[name]  # only now, so that no duplicate starts meanwhile
+        self._report(f"{name:<10} stopped")
 
-    async def _close(self, name: str) -> None:
+    async def _close_sockets(self, name: str) -> None:
         if name in self._sockets:
             await asyncio.to_thread(self._sockets.pop(name).files.close)
 
-    async def _asked(self, daemon: Daemon) -> list[int]:
-        """Wait until somebody connects to a daemon; return the numbers of its sockets.
+    async def _wait_for_connection(self, daemon: Daemon) -> list[int]:
+        """Wait for a connection to a socket-activated daemon; return its descriptors.
 
         Raises:
             FailedPrecondition: They cannot be opened.
         """
         if daemon.name not in self._sockets:
-            with contextlib.ExitStack() as held:
+            with contextlib.ExitStack() as stack:
                 opened = [
-                    await asyncio.to_thread(held.enter_context, listening(path))
+                    await asyncio.to_thread(stack.enter_context, listening(path))
                     for path in daemon.sockets
                 ]
-                self._sockets[daemon.name] = _Opened(opened, held.pop_all())
-        loop, came = asyncio.get_running_loop(), asyncio.Event()
-        numbers = [each.fileno() for each in self._sockets[daemon.name].listeners]
+                self._sockets[daemon.name] = _ActivationSockets(opened, stack.pop_all())
+        loop, connected = asyncio.get_running_loop(), asyncio.Event()
+        descriptors = [listener.fileno() for listener in self._sockets[daemon.name].listeners]
         try:
-            for number in numbers:
-                loop.add_reader(number, came.set)
-            await came.wait()
+            for number in descriptors:
+                loop.add_reader(number, connected.set)
+            await connected.wait()
         finally:
-            for number in numbers:
+            for number in descriptors:
                 loop.remove_reader(number)
-        return numbers
+        return descriptors
 
     async def _keep_running(self, daemon: Daemon) -> None:
         failures = 0
         while True:
-            lasted_s, how = await self._run_once(daemon)
-            if not how:
+            lasted_s, reason = await self._run_once(daemon)
+            if not reason:
                 continue
             failures = 1 if lasted_s >= HEALTHY_AFTER_S else failures + 1
             delay_s = self._restart.delay_s(failures, self._rng)
-            self._say(f"{daemon.name:<10} {how}; restarting it in {delay_s:.1f} s")
-            kept = self._kept[daemon.name]
-            kept.restarts += 1
-            kept.is_wanted_now.clear()
+            self._report(f"{daemon.name:<10} {reason}; restarting it in {delay_s:.1f} s")
+            supervised = self._supervised[daemon.name]
+            supervised.restarts += 1
+            supervised.is_wanted_now.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(delay_s):
-                    await kept.is_wanted_now.wait()
+                    await supervised.is_wanted_now.wait()
 
     async def _run_once(self, daemon: Daemon) -> tuple[float, str]:
-        """Run a daemon until it ends; return how long it ran, in seconds, and how it ended.
+        """Run a daemon until it exits; return how long it ran, in seconds, and why it exited.
 
-        Empty: nobody asked anything of it any more.
+        The reason is empty if a socket-activated daemon exited because it was idle.
         """
         loop = asyncio.get_running_loop()
         log = self._log_of(daemon.name)
         command, files = daemon.command, []
         try:
             if daemon.sockets:
-                files = await self._asked(daemon)
+                files = await self._wait_for_connection(daemon)
                 command = (*command, "--listeners", ",".join(map(str, files)))
             await asyncio.to_thread(self._make_log_directory)
             process = await start_process(daemon.name, command, log, files)
         except FailedPrecondition as error:
             return 0.0, error.message
-        kept = self._kept[daemon.name]
-        kept.up_since_s = began_s = loop.time()
-        self._say(f"{daemon.name:<10} started")
+        supervised = self._supervised[daemon.name]
+        supervised.up_since_s = began_s = loop.time()
+        self._report(f"{daemon.name:<10} started")
         try:
             status = await process.wait()
         finally:
-            kept.up_since_s = None
+            supervised.up_since_s = None
             if not await end_process(process, daemon.stop_limit_s):
-                self._say(
+                self._report(
                     f"{daemon.name:<10} did not stop within {daemon.stop_limit_s:.0f} s, and was "
                     "killed"
                 )
         if daemon.sockets and status == 0:
             return loop.time() - began_s, ""
         lines = await asyncio.to_thread(last_lines, log)
-        said = f"; its last output: {lines[-1][:SAID_CHARS_MAX]}" if lines else ""
-        return loop.time() - began_s, f"ended with status {status}{said}"
+        suffix = f"; its last output: {lines[-1][:SAID_CHARS_MAX]}" if lines else ""
+        return loop.time() - began_s, f"ended with status {status}{suffix}"
