@@ -1,1 +1,1 @@
-"""Everything that the leader decides: pure functions from a snapshot to steps."""
+"""The leader's planning logic: pure functions from a cluster snapshot to the steps to commit."""

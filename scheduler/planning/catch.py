@@ -1,7 +1,7 @@
-"""Turns any exception of a call into a result; the only place that catches every one.
+"""Catches any exception from a call and returns it; the only catch-all in the scheduler.
 
-A bug that one project, node or report triggers must not stop the others. The caller leaves that one
-out, logs the error with its trace, and continues.
+A bug triggered by one project, node or report must not stop the others. The caller skips that one,
+logs the error with its traceback, and continues.
 """
 
 from __future__ import annotations

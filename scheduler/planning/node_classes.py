@@ -1,4 +1,4 @@
-"""Parses the operator's rules for classes of nodes.
+"""Parses the `--node-class` setting: overcommit ratios and reserves for classes of nodes.
 
 A class is the value of the nodes' label `class`. Its rules are words with a name and a value:
 `cpu:200% memory:120% reserve_cpus:0.5 reserve_memory:1g reserve_disk:10g reserve_pids:500`.
@@ -18,12 +18,12 @@ __all__ = ["node_classes"]
 
 PERCENT_MIN: Final = 100
 PERCENT_MAX: Final = 1000
-"""More than ten times what a node has is more likely a typing error."""
+"""Overcommitting more than tenfold is probably a typo."""
 
 PIDS_MAX: Final = 4_194_304
 """The kernel's own limit (PID_MAX_LIMIT)."""
 
-_NAMES: Final = "cpu, memory, reserve_cpus, reserve_memory, reserve_disk, reserve_pids"
+_RULE_NAMES: Final = "cpu, memory, reserve_cpus, reserve_memory, reserve_disk, reserve_pids"
 
 
 def node_classes(told: StringMap) -> tuple[NodeClass, ...]:
@@ -36,11 +36,11 @@ def node_classes(told: StringMap) -> tuple[NodeClass, ...]:
         InvalidRequest: A rule is unknown, repeated, or has a value out of bounds; the message names
             the class, the rule and what is allowed.
     """
-    return tuple(_class(name, text) for name, text in told)
+    return tuple(_parse_class(name, text) for name, text in told)
 
 
-def _class(name: str, text: str) -> NodeClass:
-    made = NodeClass(name)
+def _parse_class(name: str, text: str) -> NodeClass:
+    node_class = NodeClass(name)
     seen: set[str] = set()
     for word in text.split():
         rule, colon, value = word.partition(":")
@@ -50,33 +50,33 @@ def _class(name: str, text: str) -> NodeClass:
             raise InvalidRequest(f"node class {name}: {rule} occurs twice")
         seen.add(rule)
         try:
-            made = _with(made, rule, value)
+            node_class = _with_rule(node_class, rule, value)
         except DrayError as error:
             raise InvalidRequest(f"node class {name}: {rule}: {error}") from error
-    return made
+    return node_class
 
 
-def _with(made: NodeClass, rule: str, value: str) -> NodeClass:
+def _with_rule(node_class: NodeClass, rule: str, value: str) -> NodeClass:
     """Return the class with one more rule."""
-    reserve = made.reserve
+    reserve = node_class.reserve
     match rule:
         case "cpu":
-            return replace(made, cpu_percent=_percent(value))
+            return replace(node_class, cpu_percent=_parse_percent(value))
         case "memory":
-            return replace(made, memory_percent=_percent(value))
+            return replace(node_class, memory_percent=_parse_percent(value))
         case "reserve_cpus":
-            return replace(made, reserve=replace(reserve, cpu_millis=parse_cpus(value)))
+            return replace(node_class, reserve=replace(reserve, cpu_millis=parse_cpus(value)))
         case "reserve_memory":
-            return replace(made, reserve=replace(reserve, memory_bytes=parse_bytes(value)))
+            return replace(node_class, reserve=replace(reserve, memory_bytes=parse_bytes(value)))
         case "reserve_disk":
-            return replace(made, reserve=replace(reserve, disk_bytes=parse_bytes(value)))
+            return replace(node_class, reserve=replace(reserve, disk_bytes=parse_bytes(value)))
         case "reserve_pids":
-            return replace(made, reserve=_with_pids(reserve, value))
+            return replace(node_class, reserve=_with_pids(reserve, value))
         case _:
-            raise InvalidRequest(f"there is no such rule; valid are {_NAMES}")
+            raise InvalidRequest(f"there is no such rule; valid are {_RULE_NAMES}")
 
 
-def _percent(text: str) -> int:
+def _parse_percent(text: str) -> int:
     number = text.removesuffix("%")
     if not (number.isascii() and number.isdecimal() and len(number) <= len(str(PERCENT_MAX))):
         raise InvalidRequest(f"{text!r} is not a whole number of per cent, as 150%")

@@ -1,5 +1,6 @@
-"""Jobs that run by the clock or by hand: when their ticks are, and what a tick does.
+"""Plans jobs that run on a cron schedule or on demand.
 
-A *run* is a service of its own, `backup-run-17`, made from one revision of its job. So nothing that
-happens to the job changes a run, and everything that works with services works with runs.
+A *tick* is one scheduled time. A *run* is a separate service, such as `backup-run-17`, created from
+one revision of its job. So changes to the job never affect a run, and everything that works on
+services works on runs.
 """

@@ -1,4 +1,4 @@
-"""Makes the service that is one run of a job."""
+"""Builds the one-off service that represents one run of a job."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ from dray.views import RunOptions
 
 __all__ = ["asked_of", "free_number", "run_of"]
 
-TICK: Final = "DRAY_TICK"  # the variable that tells a container for which tick it runs
+TICK: Final = "DRAY_TICK"  # tells a container the scheduled time that it runs for
 
 
 def free_number(snapshot: Snapshot, job: ServiceKey) -> int:
-    """Return the number of a job's next run. Two that take the same one write the same key."""
+    """Return the number of a job's next run. Concurrent writers of one number conflict."""
     numbers = [number for owner, number in snapshot.run_verdicts if owner == job]
     for key, record in snapshot.services.items():
         run = record.spec.dray.run
@@ -41,25 +41,25 @@ def free_number(snapshot: Snapshot, job: ServiceKey) -> int:
             numbers.append(run.number)
     number = 1 + max(numbers, default=0)
     while ServiceKey(job.project, run_name(job.service, number)) in snapshot.services:
-        number += 1  # of a file, or of a job whose long name begins like this one's
+        number += 1  # taken by a Compose service, or by a job whose truncated name is the same
     return number
 
 
 def run_of(record: ServiceRecord, run: JobRun, now_unix_s: float) -> ServiceRecord:
-    """Return a job's run as a service.
+    """Return the service record for one run of a job.
 
-    It has the job's networks, volumes and variables, and none of its names and addresses: nobody
-    who looks for the job, or for the service that it is like, is sent there.
+    It has the job's networks, volumes and environment, but none of its aliases or addresses, so
+    that traffic for the job or service never reaches the run.
 
     Args:
-        record: The revision that it runs.
-        run: Which run it is.
-        now_unix_s: When it is made.
+        record: The revision to run.
+        run: Identifies the run.
+        now_unix_s: The creation time.
     """
     spec = record.spec
     networks = tuple(
-        replace(each, aliases=(), ipv4_address="", ipv6_address="", mac_address="")
-        for each in spec.task.networks
+        replace(attachment, aliases=(), ipv4_address="", ipv6_address="", mac_address="")
+        for attachment in spec.task.networks
     )
     return ServiceRecord(
         record.project,
@@ -67,14 +67,14 @@ def run_of(record: ServiceRecord, run: JobRun, now_unix_s: float) -> ServiceReco
             run_name(spec.name, run.number),
             replace(
                 spec.task,
-                container=_told_tick(spec.task.container, run),
+                container=_with_tick_variable(spec.task.container, run),
                 networks=networks,
                 container_name="",
                 force=0,
             ),
             spec.mode,
             spec.placement,
-            depends_on=tuple(replace(each, restart=False) for each in spec.depends_on),
+            depends_on=tuple(replace(dependency, restart=False) for dependency in spec.depends_on),
             labels=spec.labels,
             dray=ServiceExtensions(
                 singleton=spec.dray.singleton,
@@ -95,9 +95,9 @@ def run_of(record: ServiceRecord, run: JobRun, now_unix_s: float) -> ServiceReco
     )
 
 
-def _told_tick(container: ContainerSpec, run: JobRun) -> ContainerSpec:
-    """Return a container that knows its tick, unless the file or a user says another one."""
-    is_named = any(each.name == TICK for each in container.environment)
+def _with_tick_variable(container: ContainerSpec, run: JobRun) -> ContainerSpec:
+    """Add `DRAY_TICK` to a container's environment, unless the file or a user has set it."""
+    is_named = any(variable.name == TICK for variable in container.environment)
     if is_named or not run.due_unix_s:
         return container
     tick = datetime.fromtimestamp(run.due_unix_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
@@ -108,14 +108,14 @@ def _told_tick(container: ContainerSpec, run: JobRun) -> ContainerSpec:
 
 
 def asked_of(spec: ServiceSpec, options: RunOptions) -> ServiceSpec:
-    """Return what a service runs when somebody asks for a run of it.
+    """Return the spec for a run that a user starts, with the run options applied.
 
-    Its container ends for good the first time, since its exit code is waited for. With a command of
-    its own, or made from a service that is no job, it has neither the service's health check, which
-    would end it, nor the labels by which proxies find the service.
+    The container is never restarted, because the caller waits for its exit code. A run with its own
+    command, or of a service that is not a job, also loses the service's health check, which would
+    stop it, and the labels by which proxies discover the service.
     """
     container = spec.task.container
-    variables = {each.name: each for each in container.environment}
+    variables = {variable.name: variable for variable in container.environment}
     for text in options.environment:
         name, _, value = text.partition("=")
         variables[name] = EnvVar(name, value)
@@ -134,12 +134,12 @@ def asked_of(spec: ServiceSpec, options: RunOptions) -> ServiceSpec:
     if kind not in JOB_KINDS or is_off or options.command or options.entrypoint:
         no_check = Healthcheck(HealthcheckKind.DISABLED)
         changed = replace(changed, healthcheck=no_check, post_start=(), pre_stop=(), labels=())
-        one = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
-        no_copy = replace(spec.dray, singleton=False)
-        spec = replace(spec, mode=one, labels=(), dray=no_copy)
-    once = RestartPolicy(RestartCondition.NONE)
+        single_run = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
+        extensions = replace(spec.dray, singleton=False)
+        spec = replace(spec, mode=single_run, labels=(), dray=extensions)
+    never_restart = RestartPolicy(RestartCondition.NONE)
     return replace(
         spec,
-        task=replace(spec.task, container=changed, restart=once),
+        task=replace(spec.task, container=changed, restart=never_restart),
         depends_on=() if options.without_dependencies else spec.depends_on,
     )

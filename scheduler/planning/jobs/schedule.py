@@ -1,11 +1,10 @@
-"""Says when the ticks of a job are.
+"""Parses a job's cron or `@every` schedule, and computes its scheduled times (*ticks*).
 
-Cron fields are read in a time zone, as Debian's cron does: in the night when clocks go forward, a
-job of an hour that does not exist runs once, after the gap; in the night when they go back, a job
-of an hour that comes twice runs once, the first time. A job of every hour runs with each that
-passes. `cronsim` counts minutes; seconds are added here.
+Cron fields are read in a time zone, with the daylight saving rules of Debian's cron: a job in a
+skipped hour runs once, after the gap; a job in a repeated hour runs only the first time; an hourly
+job runs in every hour that passes. `cronsim` handles minutes; seconds are added here.
 
-Ticks do not depend on when they are asked for: every leader counts the same ones.
+Ticks do not depend on when they are computed, so every leader gets the same ones.
 """
 
 from __future__ import annotations
@@ -25,10 +24,10 @@ __all__ = ["Schedule"]
 
 EVERY: Final = "@every "
 _MINUTE_S: Final = 60
-_EVERY_MAX_S: Final = 366 * 86_400  # beyond some years there are no dates
-_CRON_FIELDS: Final = 5  # with a sixth in front the seconds
-# How far back the newest tick is looked for, one after the other, so that few are counted.
-_SPANS_S: Final = (60.0, 3_600.0, 86_400.0, 32 * 86_400.0, 366 * 86_400.0)
+_INTERVAL_MAX_S: Final = 366 * 86_400  # keeps ticks within the range of dates
+_CRON_FIELDS: Final = 5  # an optional sixth field in front is the seconds
+# Increasing windows in which to search for the newest tick, so that few ticks are enumerated.
+_LOOKBACK_SPANS_S: Final = (60.0, 3_600.0, 86_400.0, 32 * 86_400.0, 366 * 86_400.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,9 +47,9 @@ class Schedule:
     every_s: int = 0
 
     @classmethod
-    @lru_cache(maxsize=4_096)  # every look at a job needs it
+    @lru_cache(maxsize=4_096)  # needed each time that a job is planned
     def of(cls, text: str, timezone: str = "") -> Schedule:
-        """Return the schedule that a service's extensions name.
+        """Parse a schedule from a service's `x-dray` settings.
 
         Args:
             text: As `ServiceExtensions.schedule` has it.
@@ -62,7 +61,7 @@ class Schedule:
         if text.startswith(EVERY):
             count = text.removeprefix(EVERY).removesuffix("s")
             is_number = count.isascii() and count.isdecimal() and len(count) <= 9
-            if not is_number or not 1 <= int(count) <= _EVERY_MAX_S:
+            if not is_number or not 1 <= int(count) <= _INTERVAL_MAX_S:
                 hint = "write it as @every 90s; a year is the longest"
                 raise InvalidRequest(f"{text[:100]!r} is not an interval", hint=hint)
             return cls("", every_s=int(count))
@@ -89,7 +88,7 @@ class Schedule:
         return next(self._ticks(unix_s), None)
 
     def newest(self, after_unix_s: float, until_unix_s: float) -> float | None:
-        """Return the last tick that is after one time, and not after another; None: there is none.
+        """Return the last tick in (`after_unix_s`, `until_unix_s`], or None.
 
         It costs the same whether there were two ticks or a million.
         """
@@ -98,14 +97,14 @@ class Schedule:
             return None
         if self.every_s:
             return until_unix_s // self.every_s * self.every_s
-        for span_s in _SPANS_S:
-            found = None
+        for span_s in _LOOKBACK_SPANS_S:
+            latest = None
             for tick in self._ticks(max(after_unix_s, until_unix_s - span_s)):
                 if tick > until_unix_s:
                     break
-                found = tick
-            if found is not None:
-                return found
+                latest = tick
+            if latest is not None:
+                return latest
         return following  # less than once a year
 
     def _ticks(self, after_unix_s: float) -> Iterator[float]:
@@ -120,7 +119,7 @@ class Schedule:
         for minute in CronSim(self.minutes, start):
             for second in self.seconds:
                 tick = minute.timestamp() + second
-                if tick > last:  # an hour that comes twice, or is left out, names one time twice
+                if tick > last:  # a repeated or skipped hour yields one time twice
                     yield (last := tick)
 
 

@@ -1,7 +1,7 @@
-"""Decides what the ticks of a job do: run it, wait, replace the run before it, or nothing.
+"""Decides what a job does at each scheduled time: run, wait, replace the previous run, or skip.
 
-The decision is stored before anything runs, and each tick is decided once: a leader continues from
-what the last one has stored, whatever its own clock says.
+The decision is stored before anything runs, and each scheduled time (*tick*) is decided once: a new
+leader continues from the stored state, whatever its own clock says.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from dray.scheduler.planning.jobs.schedule import Schedule
 
 __all__ = ["AHEAD_MAX_S", "LATE_S", "Clockwork", "Ticks", "is_misdated", "next_step"]
 
-LATE_S: Final = 60.0  # a tick that is older was missed: electing a leader takes 15 s at most
-AHEAD_MAX_S: Final = 3_600.0  # a clock that was further ahead was wrong: it is counted again
-_MISSED: Final = "no scheduler led"
-_BUSY: Final = "the previous run had not ended"
+LATE_S: Final = 60.0  # leader election takes 15 s at most
+AHEAD_MAX_S: Final = 3_600.0  # a time further ahead came from a wrong clock, and is reset
+_MISSED_REASON: Final = "no scheduler led"
+_OVERLAP_REASON: Final = "the previous run had not ended"
 
 
 @dataclass(frozen=True, slots=True)
 class Clockwork:
-    """What a job's file says of its ticks."""
+    """A job's schedule, and its policies for overlapping and missed runs."""
 
     schedule: Schedule
     overlap: Overlap = Overlap.SKIP
@@ -31,15 +31,15 @@ class Clockwork:
 
 @dataclass(frozen=True, slots=True)
 class Ticks:
-    """What was decided of a job's ticks.
+    """The decisions made about a job's ticks.
 
     Attributes:
         until_unix_s: Every tick up to this time is decided.
-        waits_unix_s: One that waits for the end of the run before it; 0: none does.
-        skipped_unix_s: The last one that the job did not run for; 0: there was none.
-        skipped_reason: Why it did not.
-        run_unix_s: The tick that the job runs for now; 0: it does not.
-        ends_run: The run that is under way is to be ended.
+        waits_unix_s: A tick that waits for the previous run to finish; 0: none.
+        skipped_unix_s: The last skipped tick; 0: none.
+        skipped_reason: Why it was skipped.
+        run_unix_s: The tick to start a run for now; 0: none.
+        ends_run: The run in progress must be stopped.
     """
 
     until_unix_s: float
@@ -68,14 +68,14 @@ def is_misdated(schedule: Schedule, until_unix_s: float, now_unix_s: float) -> b
 def next_step(
     clockwork: Clockwork, known: Ticks, now_unix_s: float, *, is_busy: bool, obstacle: str = ""
 ) -> Ticks:
-    """Return what is decided now. Nothing else is decided until that was stored.
+    """Return the next tick state. It must be stored before the next call.
 
     Args:
-        clockwork: What the file says.
-        known: What was decided before.
+        clockwork: The job's schedule and policies.
+        known: The previous state.
         now_unix_s: The leader's wall clock.
-        is_busy: A run is under way, or it is not known that it is not.
-        obstacle: Why that run makes no progress; empty: it does, or that is unknown.
+        is_busy: A run is, or may be, in progress.
+        obstacle: Why that run is stuck; empty: it is not, as far as known.
     """
     ticks = replace(known, run_unix_s=0.0, ends_run=False)
     if ticks.until_unix_s > now_unix_s + AHEAD_MAX_S:
@@ -84,9 +84,9 @@ def next_step(
     if due is not None:
         ticks = replace(ticks, until_unix_s=due)
         if clockwork.missed is MissedTicks.SKIP and now_unix_s - due > LATE_S:
-            ticks = replace(ticks, skipped_unix_s=due, skipped_reason=_MISSED)
+            ticks = replace(ticks, skipped_unix_s=due, skipped_reason=_MISSED_REASON)
         elif is_busy and clockwork.overlap is Overlap.SKIP:
-            ticks = replace(ticks, skipped_unix_s=due, skipped_reason=obstacle or _BUSY)
+            ticks = replace(ticks, skipped_unix_s=due, skipped_reason=obstacle or _OVERLAP_REASON)
         else:
             ticks = replace(ticks, waits_unix_s=due)
     if not ticks.waits_unix_s:

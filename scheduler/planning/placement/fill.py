@@ -1,4 +1,4 @@
-"""Places all tasks of one group at once, in time that grows with the nodes and not with the tasks.
+"""Places all tasks of one group in a vectorized batch, in time that grows with the nodes only.
 
 The result is the same as placing the tasks one by one, each on the node that ranks first at its
 turn. The tasks of a group are alike, so the rank that the first, second … task would meet on a node
@@ -77,16 +77,16 @@ class _Phase:
     is_crowding: bool = False
 
 
-_ANYWHERE: Final = (_Phase(),)
+_UNRESTRICTED: Final = (_Phase(),)
 
 
 @dataclass(frozen=True, slots=True)
 class Filled:
-    """The nodes of the first tasks of a group; the others find no room.
+    """The placement of a group's first tasks; the remaining ones do not fit.
 
     Attributes:
         rows: Row of each task, in the order of the slots.
-        devices: Devices of each, by index; empty without GPUs.
+        devices: GPU indices of each task; empty without GPUs.
     """
 
     rows: list[int]
@@ -111,9 +111,9 @@ def node_share(replicas_wanted: int) -> int:
 
 def zone_codes(room: Room) -> NDArray[np.intp] | None:
     """Return the zone of each node, intp[n_nodes]; None when all are in one."""
-    found = room.view.attributes.codes(NODE_LABELS + room.view.rules.zone_label)
-    assert found is not None
-    codes, numbers = found
+    column = room.view.attributes.codes(NODE_LABELS + room.view.rules.zone_label)
+    assert column is not None
+    codes, numbers = column
     return codes if len(numbers) > 1 else None
 
 
@@ -124,39 +124,39 @@ def branches(room: Room, spread_over: tuple[str, ...]) -> list[NDArray[np.intp]]
     the label share a branch.
     """
     attributes = room.view.attributes
-    kept: list[NDArray[np.intp]] | None = attributes.masks.get(("branches", spread_over))
-    if kept is not None:
-        return kept
-    found: list[NDArray[np.intp]] = []
+    cached: list[NDArray[np.intp]] | None = attributes.masks.get(("branches", spread_over))
+    if cached is not None:
+        return cached
+    levels: list[NDArray[np.intp]] = []
     path = np.zeros(len(room.view.nodes), dtype=np.intp)
     for key in spread_over:
         read = attributes.codes(key)
         if read is not None:  # unknown ones refuse all nodes
             path = np.unique(path * len(read[1]) + read[0], return_inverse=True)[1].astype(np.intp)
-            found.append(path)
-    attributes.keep(("branches", spread_over), found)
-    return found
+            levels.append(path)
+    attributes.keep(("branches", spread_over), levels)
+    return levels
 
 
 def fill(room: Room, group: TaskGroup) -> Filled:
-    """Place as many tasks of a group as find room, and return their nodes."""
+    """Place as many tasks of a group as fit, and return their nodes."""
     ask = room.ask(group)
     near = nearness(room, group, ask)
     count = len(group.slots)
     phases = _phases(room, group, ask)
     if count == 1 and near is None and not ask.ports and not ask.spec.placement.spread_over:
-        row = _one(room, group, ask, phases[0])
+        row = _choose_single_row(room, group, ask, phases[0])
         if row is not None:
-            return _taken_one(room, group, ask, row)
+            return _reserve_one(room, group, ask, row)
     rows: list[int] = []
     devices: list[list[int]] = []
     for phase in phases:
         while len(rows) < count:
             rest = 1 if near is not None and near.needs_seed else count - len(rows)
-            chosen = _Chooser(room, group, ask, near, phase).choose(rest)
+            chosen = _RowChooser(room, group, ask, near, phase).choose(rest)
             if not len(chosen):
                 break
-            done = _taken(room, group, ask, chosen)
+            done = _reserve(room, group, ask, chosen)
             rows += done.rows
             devices += done.devices
             near = nearness(room, group, ask)
@@ -164,17 +164,17 @@ def fill(room: Room, group: TaskGroup) -> Filled:
 
 
 def _phases(room: Room, group: TaskGroup, ask: Ask) -> tuple[_Phase, ...]:
-    """Return the phases of a group.
+    """Return the placement phases of a group.
 
-    What the service itself prefers outweighs the nodes' shares, but not that half of it is apart.
-    Who asks for packing, instead of having it by default, has no shares.
+    The service's own preferences outweigh the per-node share, but not the limit of half the
+    replicas per node or zone. A service that explicitly requests BINPACK has no per-node share.
     """
     if group.replicas_wanted <= 1:
-        return _ANYWHERE
+        return _UNRESTRICTED
     policy = ask.spec.dray.policy
     if policy is PackingPolicy.INHERIT:
         policy = group.project_policy
-    prefers = bool(ask.spec.placement.spread_over) or not all(each.required for each in ask.rules)
+    prefers = bool(ask.spec.placement.spread_over) or not all(rule.required for rule in ask.rules)
     return _phases_of(
         group.replicas_wanted,
         is_packed=policy is PackingPolicy.BINPACK,
@@ -194,21 +194,21 @@ def _phases_of(
     return (first, *rest, _Phase())
 
 
-def _taken(room: Room, group: TaskGroup, ask: Ask, chosen: NDArray[np.intp]) -> Filled:
-    """Take the room and the devices on the chosen rows."""
+def _reserve(room: Room, group: TaskGroup, ask: Ask, chosen: NDArray[np.intp]) -> Filled:
+    """Reserve resources and GPUs on the chosen rows."""
     rows: list[int] = chosen.tolist()
     if len(rows) == 1:
-        return _taken_one(room, group, ask, rows[0])
+        return _reserve_one(room, group, ask, rows[0])
     devices = [room.device_of(ask, row) for row in rows] if ask.gpu is not None else []
     taken = tuple(
-        (row, device) for row, each in zip(rows, devices, strict=False) for device in each
+        (row, device) for row, indices in zip(rows, devices, strict=False) for device in indices
     )
-    different, counts = np.unique(chosen, return_counts=True)
-    room.take(group, ask, different.tolist(), counts.tolist(), taken)
+    unique_rows, counts = np.unique(chosen, return_counts=True)
+    room.take(group, ask, unique_rows.tolist(), counts.tolist(), taken)
     return Filled(rows, devices)
 
 
-def _taken_one(room: Room, group: TaskGroup, ask: Ask, row: int) -> Filled:
+def _reserve_one(room: Room, group: TaskGroup, ask: Ask, row: int) -> Filled:
     if ask.gpu is None:
         room.take(group, ask, [row], [1])
         return Filled([row], [])
@@ -217,48 +217,50 @@ def _taken_one(room: Room, group: TaskGroup, ask: Ask, row: int) -> Filled:
     return Filled([row], [devices])
 
 
-def _one(room: Room, group: TaskGroup, ask: Ask, phase: _Phase) -> int | None:
+def _choose_single_row(room: Room, group: TaskGroup, ask: Ask, phase: _Phase) -> int | None:
     """Return the row for a single task; None if none is left within the limits of the phase."""
     if group.pinned_to is not None:
         row = room.view.rows.get(group.pinned_to)
         if row is None or ask.spec.placement.replicas_per_node_max:
             return None
         return row if room.ranks(ask)[row] < NOWHERE else None
-    return room.first(ask, _barred(room, group, ask, phase))
+    return room.first(ask, _full_rows(room, group, ask, phase))
 
 
-def _barred(room: Room, group: TaskGroup, ask: Ask, phase: _Phase) -> NDArray[np.intp] | None:
+def _full_rows(room: Room, group: TaskGroup, ask: Ask, phase: _Phase) -> NDArray[np.intp] | None:
     """Return the rows that have the most replicas allowed on a node or in a zone; None: none."""
     allowed = ask.spec.placement.replicas_per_node_max or UNLIMITED
     most = min(phase.node_most, allowed)
     zones = zone_codes(room) if phase.zone_most < UNLIMITED else None
     if most == UNLIMITED or (zones is None and room.replicas.most_at(group.service) < most):
         return None
-    own = _staying(room, group)
-    full = [row for row, count in own.items() if count >= phase.node_most]
+    staying = _staying_replicas(room, group)
+    full = [row for row, count in staying.items() if count >= phase.node_most]
     if allowed < UNLIMITED:  # counts tasks that leave as well
         full += [row for row, count in room.replicas[group.service].items() if count >= allowed]
     barred = np.array(full, dtype=np.intp)
-    if zones is not None and own:
-        rows = np.fromiter(own.keys(), dtype=np.intp, count=len(own))
-        counts = np.fromiter(own.values(), dtype=np.int64, count=len(own))
+    if zones is not None and staying:
+        rows = np.fromiter(staying.keys(), dtype=np.intp, count=len(staying))
+        counts = np.fromiter(staying.values(), dtype=np.int64, count=len(staying))
         # Two at most: a zone is full with half of the replicas.
         for zone in np.flatnonzero(np.bincount(zones[rows], counts) >= phase.zone_most):
             barred = np.append(barred, np.flatnonzero(zones == zone))
     return barred if len(barred) else None
 
 
-def _staying(room: Room, group: TaskGroup) -> Mapping[int, int]:
+def _staying_replicas(room: Room, group: TaskGroup) -> Mapping[int, int]:
     """Return the number of the service's tasks on each row, without those that leave."""
-    own = room.replicas[group.service]
+    replicas = room.replicas[group.service]
     if not group.leaving:
-        return own
-    left = Counter(own)
-    left.subtract(room.view.rows[each] for each in group.leaving if each in room.view.rows)
-    return +left
+        return replicas
+    staying = Counter(replicas)
+    staying.subtract(
+        room.view.rows[node_id] for node_id in group.leaving if node_id in room.view.rows
+    )
+    return +staying
 
 
-class _Chooser:
+class _RowChooser:
     """Chooses rows for tasks of a group in one phase.
 
     Where no limit is left, the node with the fewest replicas comes first.
@@ -272,9 +274,9 @@ class _Chooser:
     ) -> None:
         self._room = room
         self._ask = ask
-        own = _staying(room, group)
-        self._own_rows = np.fromiter(own.keys(), dtype=np.intp, count=len(own))
-        self._own_counts = np.fromiter(own.values(), dtype=np.int64, count=len(own))
+        staying = _staying_replicas(room, group)
+        self._own_rows = np.fromiter(staying.keys(), dtype=np.intp, count=len(staying))
+        self._own_counts = np.fromiter(staying.values(), dtype=np.int64, count=len(staying))
         zones = zone_codes(room) if group.replicas_wanted > 1 else None
         self._caps = list(near.caps) if near is not None else []
         if phase.zone_most < UNLIMITED and zones is not None:
@@ -315,7 +317,7 @@ class _Chooser:
         if is_by_rank and len(rows) > look_at:
             self._last_rank = int(np.partition(ranks[rows], look_at)[look_at])
             rows = rows[ranks[rows] <= self._last_rank]
-        most = _most(room.board, ask, rows)
+        most = _fit_counts(room.board, ask, rows)
         left = None
         if phase.node_most < UNLIMITED:
             have = np.zeros(len(room.view.nodes), dtype=np.int64)
@@ -331,11 +333,11 @@ class _Chooser:
             most = np.minimum(most, port_room(room, ask)[rows])
         kept = most > 0
         self._rows = rows[kept]
-        self._most = most[kept]
+        self._fit_counts = most[kept]
         self._ranks = ranks[self._rows]
-        self._left = None if left is None else left[kept]
-        if self._left is not None:
-            self._ranks = self._ranks + (_crowd(self._left, 0) << CROWD_SHIFT)
+        self._share_left = None if left is None else left[kept]
+        if self._share_left is not None:
+            self._ranks = self._ranks + (_crowding(self._share_left, 0) << CROWD_SHIFT)
         if near is not None and near.cost is not None:
             cost = np.minimum(near.cost[self._rows], COST_MAX)
             self._ranks = self._ranks + (cost << COST_SHIFT)
@@ -345,27 +347,29 @@ class _Chooser:
         look_at = ROWS_MIN + count // ROWS_SHARE
         self._find_rows(self._group, self._near, look_at)
         chosen = self._choose(count)
-        beyond = len(chosen) < count or self._highest > self._last_rank
+        beyond = len(chosen) < count or self._highest_rank > self._last_rank
         if self._last_rank == NOWHERE or not beyond:
             return chosen
         self._find_rows(self._group, self._near, len(self._room.view.nodes))
         return self._choose(count)
 
     def _choose(self, count: int) -> NDArray[np.intp]:
-        self._highest = 0
+        self._highest_rank = 0
         if not len(self._rows):
             return self._rows
         if not self._levels and not self._caps:
             if count == 1:
                 return self._rows[[self._ranks.argmin()]]
-            if self._most.max() == 1:  # nobody needs to look ahead
+            if self._fit_counts.max() == 1:  # one task per node, so no look-ahead is needed
                 order = np.argsort(self._ranks, kind="stable")[:count]
-                self._highest = int(self._ranks[order[-1]])
+                self._highest_rank = int(self._ranks[order[-1]])
                 return self._rows[order]
         if self._is_stepwise:
             count = 1
-        most = np.minimum(self._most, count)
-        soon = most if self._left is None else np.minimum(most, np.maximum(self._left, 1))
+        most = np.minimum(self._fit_counts, count)
+        soon = (
+            most if self._share_left is None else np.minimum(most, np.maximum(self._share_left, 1))
+        )
         leaf = self._leaves()
         if self._levels:
             by_leaf = np.lexsort((self._ranks, leaf))
@@ -377,7 +381,9 @@ class _Chooser:
         while True:
             is_seen = np.zeros(len(most), dtype=np.bool_)
             is_seen[by_leaf] = before < need
-            chosen, is_certain = self._among(np.flatnonzero(is_seen), most, leaf, by_leaf, count)
+            chosen, is_certain = self._choose_among(
+                np.flatnonzero(is_seen), most, leaf, by_leaf, count
+            )
             if is_certain or is_seen.all():
                 return self._rows[chosen]
             need *= GROWTH
@@ -390,7 +396,7 @@ class _Chooser:
             leaf = np.unique(leaf * (int(mine.max()) + 1) + mine, return_inverse=True)[1]
         return leaf.astype(np.intp)
 
-    def _among(
+    def _choose_among(
         self,
         seen: NDArray[np.intp],
         most: NDArray[np.int64],
@@ -408,9 +414,9 @@ class _Chooser:
             count: Tasks.
         """
         owner, keys = _entries(
-            self._room.board, self._ask, self._rows, self._ranks, seen, most, self._left
+            self._room.board, self._ask, self._rows, self._ranks, seen, most, self._share_left
         )
-        is_open, limit_rank, limit_row = _unseen(seen, leaf, by_leaf, self._ranks)
+        is_open, limit_rank, limit_row = _unexamined_bounds(seen, leaf, by_leaf, self._ranks)
         mine = leaf[owner]
         is_safe = (keys < limit_rank[mine]) | (
             (keys == limit_rank[mine]) & (owner < limit_row[mine])
@@ -418,12 +424,12 @@ class _Chooser:
         owner, keys = owner[is_safe], keys[is_safe]
         order = np.argsort(keys, kind="stable")
         for codes in reversed(self._levels):
-            level = self._level(codes, owner[order])
+            level = self._replicas_before(codes, owner[order])
             order = order[np.argsort(level, kind="stable")]
         for cap in self._caps:
-            order = order[self._level(cap.codes, owner[order]) < cap.most]
+            order = order[self._replicas_before(cap.codes, owner[order]) < cap.most]
         chosen = owner[order[:count]]
-        self._highest = int(keys[order[len(chosen) - 1]]) if len(chosen) else 0
+        self._highest_rank = int(keys[order[len(chosen) - 1]]) if len(chosen) else 0
         if not is_open.any():
             return chosen, True
         if len(chosen) < count:
@@ -434,7 +440,9 @@ class _Chooser:
         used = np.bincount(leaf[chosen], minlength=len(is_open))
         return chosen, not bool((is_open & (used >= left)).any())
 
-    def _level(self, codes: NDArray[np.intp], owner: NDArray[np.intp]) -> NDArray[np.int64]:
+    def _replicas_before(
+        self, codes: NDArray[np.intp], owner: NDArray[np.intp]
+    ) -> NDArray[np.int64]:
         """Return the number of replicas in each entry's branch before it: int64[n_entries].
 
         -1 where the node is in no branch.
@@ -457,8 +465,8 @@ def _refines(codes: NDArray[np.intp], other: NDArray[np.intp]) -> bool:
     return len(pairs) == len(np.unique(codes))
 
 
-def _most(board: Board, ask: Ask, rows: NDArray[np.intp]) -> NDArray[np.int64]:
-    """Return how many tasks each row has room for: int64[n_rows]."""
+def _fit_counts(board: Board, ask: Ask, rows: NDArray[np.intp]) -> NDArray[np.int64]:
+    """Return how many tasks fit on each row: int64[n_rows]."""
     free = board.free[rows]
     most: NDArray[np.int64] = free[:, TASKS].copy()
     for column in ask.columns:
@@ -504,15 +512,15 @@ def _entries(
     if left is None:
         segment = np.repeat(np.arange(len(seen)), counts) << PRICE_SHIFT
     else:  # each further replica beyond the share outweighs whatever came before it
-        crowd = _crowd(left[owner], number)
-        high += (crowd - _crowd(left[owner], 0)) << CROWD_SHIFT
+        crowd = _crowding(left[owner], number)
+        high += (crowd - _crowding(left[owner], 0)) << CROWD_SHIFT
         is_next = (number == 0) | (crowd > np.roll(crowd, 1))
         segment = np.cumsum(is_next) << PRICE_SHIFT
     highest = np.maximum.accumulate(low + segment) - segment
     return owner, high + highest
 
 
-def _crowd(left: NDArray[np.int64], number: NDArray[np.int64] | int) -> NDArray[np.int64]:
+def _crowding(left: NDArray[np.int64], number: NDArray[np.int64] | int) -> NDArray[np.int64]:
     """Return how far a node is beyond its share with so many tasks of the group, and one more."""
     crowd: NDArray[np.int64] = np.clip(number + 1 - left, 0, CROWD_MAX)
     return crowd
@@ -566,7 +574,7 @@ def _steps_by_devices(
     return steps
 
 
-def _unseen(
+def _unexamined_bounds(
     seen: NDArray[np.intp],
     leaf: NDArray[np.intp],
     by_leaf: NDArray[np.intp],

@@ -1,8 +1,8 @@
-"""Finds one node for a household: all tasks whose services hang together by local volumes.
+"""Chooses one node for a co-location group: all tasks whose services share local volumes.
 
-Its first tasks decide for good where the volumes are. So a node is looked for that has room for all
-tasks, or else for half as many of each service, and so on down to one of each. If there is none
-now, but one would do if less ran there, as many services start there as fit, and the others wait.
+The first tasks decide permanently where the volumes live. So this looks for a node that fits all
+tasks, else half as many of each service, and so on down to one of each. If none fits now, but one
+would with less load, as many services as fit start there and the others wait.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from dray.scheduler.planning.placement.room import NOWHERE, Room
 __all__ = ["Home", "home_of", "node_among"]
 
 TRIES_MAX: Final = 32
-"""Nodes that are tried for each number of tasks where columns do not tell whether all fit."""
+"""Nodes tried per task count, when resource sums cannot show whether all tasks fit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Home:
-    """Where the tasks of a household go.
+    """The node chosen for a co-location group.
 
     Attributes:
-        node_id: The node that takes them, or as many as it has room for; None: there is none now.
-        large: Nodes that could take one task of each service if nothing ran there: bool[n_nodes].
-            None could: each task goes where it can.
+        node_id: The node that takes its tasks, or as many as fit; None: there is none now.
+        large: Nodes that could take one task of each service if they were empty: bool[n_nodes]. If
+            there are none, each task is placed separately.
     """
 
     node_id: NodeId | None
@@ -46,11 +46,11 @@ class Home:
 
 
 def home_of(room: Room, group: TaskGroup) -> Home:
-    """Return the home of a group's household.
+    """Return the node for the co-location group that a task group belongs to.
 
     Args:
-        room: The cluster at the group's turn; as before when this returns.
-        group: The first group of the household that has its turn.
+        room: The cluster at the group's turn; unchanged when this returns.
+        group: The first of its task groups to be placed.
     """
     household = group.household
     assert household is not None
@@ -67,15 +67,15 @@ def home_of(room: Room, group: TaskGroup) -> Home:
     members = [members[index] for index in turns_of(room.view, members)]
     among = household.among
     possible = np.ones(len(room.view.nodes), np.bool_) if among is None else room.rows_of(among)
-    large = _large(room, members) & possible
+    large = _large_enough_nodes(room, members) & possible
     if household.home is not None:
         row = room.view.rows.get(household.home)
         is_large = row is not None and bool(large[row])
         return Home(household.home, large) if is_large else Home(None, np.zeros_like(large))
-    found = _with_room(room, group, members, possible)
-    if found is None and len(members) == 1:  # any node with room for one is as good
+    node_id = _node_with_capacity(room, group, members, possible)
+    if node_id is None and len(members) == 1:  # any node with room for one is as good
         return Home(None, np.zeros_like(large))
-    return Home(found or _with_room_for_most(room, group, members, large), large)
+    return Home(node_id or _node_for_most_members(room, group, members, large), large)
 
 
 def node_among(room: Room, group: TaskGroup, allowed: NDArray[np.bool_]) -> NodeId | None:
@@ -89,10 +89,10 @@ def node_among(room: Room, group: TaskGroup, allowed: NDArray[np.bool_]) -> Node
     return room.view.nodes[rows[0]].node_id if rows else None
 
 
-def _large(room: Room, members: Sequence[TaskGroup]) -> NDArray[np.bool_]:
-    """Return the nodes that could take one task of each member if nothing ran there: bool[n_nodes].
+def _large_enough_nodes(room: Room, members: Sequence[TaskGroup]) -> NDArray[np.bool_]:
+    """Return the nodes that, if empty, could take one task of each member: bool[n_nodes].
 
-    One that has not told its size yet may be large enough.
+    A node that has not reported its capacity yet counts as large enough.
     """
     view = room.view
     asks = [room.ask(member) for member in members]
@@ -101,13 +101,15 @@ def _large(room: Room, members: Sequence[TaskGroup]) -> NDArray[np.bool_]:
         return np.zeros(len(view.nodes), dtype=np.bool_)
     devices = (view.gpu_free >= 0).sum(axis=1) * GPU_MILLIS_WHOLE
     asked = sum(ask.gpu.count * ask.gpu.millis_per_gpu for ask in asks if ask.gpu is not None)
-    is_large = _has(view.capacity, _total(asks, [1] * len(asks))) & (devices >= asked)
+    is_large = _has_amounts(view.capacity, _total_demand(asks, [1] * len(asks))) & (
+        devices >= asked
+    )
     is_large |= np.logical_and.reduce(view.capacity[:, :2] == 0, axis=1)
-    found: NDArray[np.bool_] = _suits(room, asks) & is_large
-    return found
+    large: NDArray[np.bool_] = _eligible_nodes(room, asks) & is_large
+    return large
 
 
-def _with_room_for_most(
+def _node_for_most_members(
     room: Room, group: TaskGroup, members: Sequence[TaskGroup], large: NDArray[np.bool_]
 ) -> NodeId | None:
     """Return the large node with room for one task each of the most members, or None.
@@ -119,15 +121,15 @@ def _with_room_for_most(
     best, low, high = None, 0, len(ones) - 1 if large.any() else 0
     while low < high:
         middle = (low + high + 1) // 2
-        found = _with_room(room, group, ones[:middle], large)
-        if found is None:
+        node_id = _node_with_capacity(room, group, ones[:middle], large)
+        if node_id is None:
             high = middle - 1
         else:
-            best, low = found, middle
+            best, low = node_id, middle
     return best
 
 
-def _with_room(
+def _node_with_capacity(
     room: Room, group: TaskGroup, members: Sequence[TaskGroup], among: NDArray[np.bool_]
 ) -> NodeId | None:
     """Return the best node with room for as many tasks as possible of each member, or None.
@@ -139,18 +141,21 @@ def _with_room(
         among: Nodes to look at, bool[n_nodes].
     """
     asks = [room.ask(member) for member in members]
-    suits = _suits(room, asks) & room.view.accepts_new & among
+    suits = _eligible_nodes(room, asks) & room.view.accepts_new & among
     for member, ask in zip(members, asks, strict=True):
         suits &= room.ranks(ask) < NOWHERE
         near = nearness(room, member, ask)
         if near is not None and near.allowed.any():  # nowhere: it must be near to another member
             suits &= near.allowed
-    is_told = not room.repellers and not any(_needs_trial(ask) for ask in asks)
+    are_sums_enough = not room.repellers and not any(_needs_trial(ask) for ask in asks)
     most = max(len(member.slots) for member in members)
     while most and suits.any():
-        part = [replace(each, slots=each.slots[: _fewer(each, most)]) for each in members]
+        part = [
+            replace(member, slots=member.slots[: _tasks_per_node(member, most)])
+            for member in members
+        ]
         counts = [len(each.slots) for each in part]
-        fits = suits & _has(room.board.free, _total(asks, counts))
+        fits = suits & _has_amounts(room.board.free, _total_demand(asks, counts))
         for ask, count in zip(asks, counts, strict=True):
             if ask.ports:
                 fits &= port_room(room, ask) >= count
@@ -158,14 +163,14 @@ def _with_room(
             node_id = node_among(room, group, fits)
             if node_id is None:
                 break
-            if is_told or _takes_all(room, part, node_id):
+            if are_sums_enough or _fits_all(room, part, node_id):
                 return node_id
             fits[room.view.rows[node_id]] = False
         most //= 2
     return None
 
 
-def _takes_all(room: Room, members: Sequence[TaskGroup], node_id: NodeId) -> bool:
+def _fits_all(room: Room, members: Sequence[TaskGroup], node_id: NodeId) -> bool:
     """Return whether all tasks of these groups find room on a node, one after another."""
     mark = len(room.takes)
     fits = all(
@@ -181,27 +186,27 @@ def _needs_trial(ask: Ask) -> bool:
     return bool(ask.rules or ask.ports) or ask.gpu is not None
 
 
-def _fewer(member: TaskGroup, most: int) -> int:
+def _tasks_per_node(member: TaskGroup, most: int) -> int:
     """Return how many tasks of a service one node may have, up to a number."""
     return min(most, member.spec.placement.replicas_per_node_max or most)
 
 
-def _suits(room: Room, asks: Sequence[Ask]) -> NDArray[np.bool_]:
+def _eligible_nodes(room: Room, asks: Sequence[Ask]) -> NDArray[np.bool_]:
     """Return the nodes whose attributes suit all: bool[n_nodes]."""
-    found = np.ones(len(room.view.nodes), dtype=np.bool_)
+    eligible = np.ones(len(room.view.nodes), dtype=np.bool_)
     for ask in asks:
-        found &= room.fixed(ask).all
-    return found
+        eligible &= room.fixed(ask).all
+    return eligible
 
 
-def _total(asks: Sequence[Ask], counts: Sequence[int]) -> NDArray[np.int64]:
+def _total_demand(asks: Sequence[Ask], counts: Sequence[int]) -> NDArray[np.int64]:
     """Return what so many tasks of each kind take together: int64[n_resources]."""
     amounts = np.array([ask.amounts for ask in asks], dtype=np.int64)
     total: NDArray[np.int64] = np.array(counts, dtype=np.int64) @ amounts
     return total
 
 
-def _has(amounts: NDArray[np.int64], total: NDArray[np.int64]) -> NDArray[np.bool_]:
+def _has_amounts(amounts: NDArray[np.int64], total: NDArray[np.int64]) -> NDArray[np.bool_]:
     """Return the nodes with these amounts; what is not asked for does not matter: bool[n_nodes]."""
     enough: NDArray[np.bool_] = ((amounts >= total) | (total == 0)).all(axis=1)
     return enough

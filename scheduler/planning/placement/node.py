@@ -1,4 +1,4 @@
-"""Nodes and the tasks on them, as placement needs them; and the operator's rules."""
+"""Defines the inputs of placement: nodes, the tasks on them, and the operator's rules."""
 
 from __future__ import annotations
 
@@ -227,7 +227,7 @@ def kind_of(reservations: ResourceReservations) -> TaskKind:
             reservations.disk_bytes,
             reservations.pids,
         ),
-        tuple((each.kind, each.quantity) for each in reservations.generic),
+        tuple((resource.kind, resource.quantity) for resource in reservations.generic),
         reservations.gpu,
     )
 

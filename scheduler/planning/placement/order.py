@@ -1,4 +1,4 @@
-"""Orders the groups of a round: which is placed first."""
+"""Sorts the task groups of a round into the order in which they are placed."""
 
 from __future__ import annotations
 
@@ -21,46 +21,52 @@ DEPTH_MAX: Final = 16
 """Limit of the length of a chain of affinities that is followed."""
 
 _Key: TypeAlias = tuple[int, int, float]
-_Place: TypeAlias = tuple[_Key, int]
+_Position: TypeAlias = tuple[_Key, int]
 
 
 def turns_of(view: ClusterView, groups: Sequence[TaskGroup]) -> list[int]:
-    """Return the positions of the groups in the order in which they are placed.
+    """Return the indices of the groups in the order in which they are placed.
 
-    Higher priority first; then a service before those that must be near it; then the largest tasks,
-    measured against an average node; then as they were given. The groups of a gang come together,
-    at the position of its first one, and so do those of a household.
+    Higher priority first; then a service before those with a required affinity to it; then the
+    largest tasks, measured against an average node; then input order. The groups of a gang, or of a
+    co-location group, stay together at the position of their first member.
     """
     if len(groups) <= 1:
         return list(range(len(groups)))
-    depths = _depths(groups)
-    average = _average(view)
+    depths = _affinity_depths(groups)
+    average = _average_capacity(view)
     keys: list[_Key] = [
-        (-group.spec.dray.priority, depths.get(group.service, 0), -_size(view, group, average))
+        (
+            -group.spec.dray.priority,
+            depths.get(group.service, 0),
+            -_relative_size(view, group, average),
+        )
         for group in groups
     ]
-    own = list(zip(keys, range(len(groups)), strict=True))
-    at_home = _together(own, ["" if g.household is None else g.household.name for g in groups])
-    in_gang = _together(at_home, [group.gang for group in groups])
+    positions = list(zip(keys, range(len(groups)), strict=True))
+    colocated = _group_by_name(
+        positions, ["" if g.household is None else g.household.name for g in groups]
+    )
+    in_gang = _group_by_name(colocated, [group.gang for group in groups])
     return sorted(
-        range(len(groups)), key=lambda index: (in_gang[index], at_home[index], own[index])
+        range(len(groups)), key=lambda index: (in_gang[index], colocated[index], positions[index])
     )
 
 
-def _together(places: list[_Place], names: list[str]) -> list[_Place]:
-    """Return the places with that of the first one of each name for all of that name."""
-    first: dict[str, _Place] = {}
+def _group_by_name(places: list[_Position], names: list[str]) -> list[_Position]:
+    """Give all entries with the same non-empty name the position of the first of them."""
+    first: dict[str, _Position] = {}
     for place, name in zip(places, names, strict=True):
         if name:
             first[name] = min(first.get(name, place), place)
     return [first.get(name, place) for place, name in zip(places, names, strict=True)]
 
 
-def _depths(groups: Sequence[TaskGroup]) -> dict[ServiceKey, int]:
+def _affinity_depths(groups: Sequence[TaskGroup]) -> dict[ServiceKey, int]:
     """Return the length of the chain of services that each must be near to; a cycle is cut."""
-    wanted = {group.service: _lenders(group) for group in groups}
-    chained = {service: each & wanted.keys() - {service} for service, each in wanted.items()}
-    depths = dict.fromkeys((service for service, each in chained.items() if each), 1)
+    wanted = {group.service: _affinity_targets(group) for group in groups}
+    chained = {service: targets & wanted.keys() - {service} for service, targets in wanted.items()}
+    depths = dict.fromkeys((service for service, targets in chained.items() if targets), 1)
     for _ in range(DEPTH_MAX):
         deeper = {
             service: 1 + max(depths.get(other, 0) for other in chained[service])
@@ -72,7 +78,7 @@ def _depths(groups: Sequence[TaskGroup]) -> dict[ServiceKey, int]:
     return depths
 
 
-def _lenders(group: TaskGroup) -> set[ServiceKey]:
+def _affinity_targets(group: TaskGroup) -> set[ServiceKey]:
     """Return the services that the group names as those that it must be near to."""
     spec = group.spec
     names = [
@@ -88,13 +94,13 @@ def _lenders(group: TaskGroup) -> set[ServiceKey]:
     }
 
 
-def _average(view: ClusterView) -> NDArray[np.float64]:
+def _average_capacity(view: ClusterView) -> NDArray[np.float64]:
     """Return the capacity of an average node, float64[n_resources]; infinite if not limited."""
     if not len(view.nodes):
         return np.ones(len(view.resources))
-    kept = view.attributes.masks.get("average")
-    if kept is not None and kept[0] is view.capacity:
-        known: NDArray[np.float64] = kept[1]
+    cached = view.attributes.masks.get("average")
+    if cached is not None and cached[0] is view.capacity:
+        known: NDArray[np.float64] = cached[1]
         return known
     limited = np.where(view.capacity == UNLIMITED, np.inf, view.capacity.astype(np.float64))
     average: NDArray[np.float64] = limited.mean(axis=0)
@@ -104,7 +110,7 @@ def _average(view: ClusterView) -> NDArray[np.float64]:
     return average
 
 
-def _size(view: ClusterView, group: TaskGroup, average: NDArray[np.float64]) -> float:
+def _relative_size(view: ClusterView, group: TaskGroup, average: NDArray[np.float64]) -> float:
     """Return the size of a task: its largest share of an average node, and GPUs above all else."""
     reservations = group.spec.task.reservations
     share = float((reservation_row(reservations, view.resources) / average).max())

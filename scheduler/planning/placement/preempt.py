@@ -1,9 +1,9 @@
-"""Chooses tasks of lower priority that should end so that one of higher priority finds room.
+"""Preemption: chooses lower-priority tasks to evict so that a higher-priority task fits.
 
-Of all ways to make room on one node, the one with the lowest highest priority among its victims
-wins, then the fewest victims, then the lowest sum of priorities, then the lower node id. Victims
-never have equal or higher priority, and are of the same project unless the operator's rules allow
-others. No room is made for ports and replica limits: nodes that fail those are left alone.
+Of all options on one node, the one whose highest victim priority is lowest wins; then the fewest
+victims, the lowest sum of priorities, and the lower node id. Victims always have lower priority,
+and belong to the same project unless the operator's rules allow others. Preemption does not free
+ports or replica limits: nodes that fail those are skipped.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ from dray.scheduler.planning.placement.room import Room, devices_fit
 __all__ = ["SLOTS_MAX", "evictions"]
 
 SLOTS_MAX: Final = 64
-"""Slots of one group that room is made for in one round; the others wait for the next one."""
+"""Slots of one group that may preempt in one round; the others wait for the next round."""
 
 EXACT_KINDS_MAX: Final = 6
 EXACT_VICTIMS_MAX: Final = 3
-"""Up to these numbers all combinations are tried; above, see `_fewest`."""
+"""Up to these numbers all combinations are tried; above, see `_fewest_victims`."""
 
-_NOBODY: Final = -(2**31)
-"""Below all priorities: no victim is needed, since enough tasks are ending already."""
+_NO_VICTIM_PRIORITY: Final = -(2**31)
+"""Below all priorities: no victim is needed, since enough tasks are already stopping."""
 
-_FREED: Final = frozenset(
+_PREEMPTIBLE_REASONS: Final = frozenset(
     {
         RefusalReason.TASKS,
         RefusalReason.CPU,
@@ -49,8 +49,8 @@ _FREED: Final = frozenset(
 )
 
 
-class _Worth(NamedTuple):
-    """The cost of a way to make room; the lowest one wins."""
+class _Cost(NamedTuple):
+    """The cost of a preemption option; the lowest one wins."""
 
     highest: int
     victims: int
@@ -60,7 +60,7 @@ class _Worth(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class _Victims:
-    """Tasks of one share that may end: up to `count` times `tasks` of them."""
+    """Evictable tasks of one service revision on a node: `count` units of `tasks` each."""
 
     service: ServiceKey
     priority: int
@@ -71,42 +71,42 @@ class _Victims:
 
 
 _Chosen: TypeAlias = tuple[tuple[_Victims, int], ...]
-_Way: TypeAlias = tuple[_Worth, _Chosen]
+_Option: TypeAlias = tuple[_Cost, _Chosen]
 
 
 def evictions(room: Room, group: TaskGroup, slots: Sequence[SlotKey]) -> list[Eviction]:
-    """Return the tasks that should end for these slots, in order, where that helps.
+    """Return the tasks to evict for these slots, in order, where that helps.
 
-    The room that they need is withheld from tasks that are placed later in the round.
+    The resources that the slots need are withheld from tasks placed later in the round.
     """
     ask = room.ask(group)
     open_rows = np.ones(len(room.view.nodes), dtype=np.bool_)
     for reason, mask in conditions(room, group, ask):
-        if reason not in _FREED:
+        if reason not in _PREEMPTIBLE_REASONS:
             open_rows &= mask
-    ways = [
-        way
+    options = [
+        option
         for row in sorted(_candidates(room, group))
-        if open_rows[row] and (way := _way(room, group, ask, row)) is not None
+        if open_rows[row] and (option := _best_option(room, group, ask, row)) is not None
     ]
-    heapq.heapify(ways)
-    found: list[Eviction] = []
+    heapq.heapify(options)
+    planned: list[Eviction] = []
     most = group.spec.placement.replicas_per_node_max
     for slot in slots[:SLOTS_MAX]:
-        if not ways:
+        if not options:
             break
-        worth, chosen = heapq.heappop(ways)
-        row = worth.row
+        cost, chosen = heapq.heappop(options)
+        row = cost.row
         node_id = room.view.nodes[row].node_id
-        found += [
+        planned += [
             Eviction(slot, node_id, victims.service, n * victims.tasks) for victims, n in chosen
         ]
-        _withhold(room, ask, row, chosen)
+        _reserve_for_preemptor(room, ask, row, chosen)
         if not most and not ask.rules and not ask.ports:  # otherwise only one per node is safe
-            again = _way(room, group, ask, row)
+            again = _best_option(room, group, ask, row)
             if again is not None:
-                heapq.heappush(ways, again)
-    return found
+                heapq.heappush(options, again)
+    return planned
 
 
 def _candidates(room: Room, group: TaskGroup) -> set[int]:
@@ -114,17 +114,17 @@ def _candidates(room: Room, group: TaskGroup) -> set[int]:
     view = room.view
     rows: set[int] = set()
     for service, spec in view.services.items():
-        if _may_end(room, group, spec, service):
+        if _may_preempt(room, group, spec, service):
             rows.update(view.rows[node_id] for node_id in view.replicas[service])
     return rows
 
 
 def _victims(room: Room, group: TaskGroup, row: int) -> Iterator[_Victims]:
-    """Yield the tasks that may end on a node."""
+    """Yield the tasks that may be evicted from a node."""
     view = room.view
     node = view.nodes[row]
     for share in node.running:
-        if share.spec is None or not _may_end(room, group, share.spec, share.service):
+        if share.spec is None or not _may_preempt(room, group, share.spec, share.service):
             continue
         ended = share.ending + room.evicted.get((row, share.service), 0)
         amounts = reservation_row(share.reservations, view.resources)
@@ -146,18 +146,18 @@ def _devices_of(node: PlacementNode, share: RunningShare, n_devices: int) -> NDA
     assert share.reservations.gpu is not None
     devices = np.zeros(n_devices, dtype=np.int64)
     numbers = {gpu.id: index for index, gpu in enumerate(node.capacity.gpus)}
-    for device_id in (each for task in share.gpu_ids for each in task if each in numbers):
+    for device_id in (gpu_id for task in share.gpu_ids for gpu_id in task if gpu_id in numbers):
         devices[numbers[device_id]] += share.reservations.gpu.millis_per_gpu
     return devices
 
 
-def _may_end(room: Room, group: TaskGroup, spec: ServiceSpec, service: ServiceKey) -> bool:
+def _may_preempt(room: Room, group: TaskGroup, spec: ServiceSpec, service: ServiceKey) -> bool:
     across = room.view.rules.preempts_across_projects
     is_lower = spec.dray.priority < group.spec.dray.priority
     return is_lower and (across or service.project == group.service.project)
 
 
-def _ending(room: Room, row: int) -> NDArray[np.int64]:
+def _stopping_amounts(room: Room, row: int) -> NDArray[np.int64]:
     """Return the amounts of tasks that are ending already: int64[n_resources]."""
     view = room.view
     total = np.zeros(len(view.resources), dtype=np.int64)
@@ -167,20 +167,22 @@ def _ending(room: Room, row: int) -> NDArray[np.int64]:
     return total
 
 
-def _way(room: Room, group: TaskGroup, ask: Ask, row: int) -> _Way | None:
-    """Return the best way to make room for one more task on a node, or None."""
-    free = taken_from(room.board.free[row], -_ending(room, row))
+def _best_option(room: Room, group: TaskGroup, ask: Ask, row: int) -> _Option | None:
+    """Return the cheapest evictions that let one more task fit on a node, or None."""
+    free = taken_from(room.board.free[row], -_stopping_amounts(room, row))
     devices = room.board.gpu_free[row]
-    victims = sorted(_victims(room, group, row), key=lambda each: each.priority)
-    for highest in sorted({each.priority for each in victims} | {_NOBODY}):
-        allowed = [each for each in victims if each.priority <= highest]
-        everyone = tuple((each, each.count) for each in allowed)
+    victims = sorted(_victims(room, group, row), key=lambda victim: victim.priority)
+    for highest in sorted({victim.priority for victim in victims} | {_NO_VICTIM_PRIORITY}):
+        allowed = [victim for victim in victims if victim.priority <= highest]
+        everyone = tuple((victim, victim.count) for victim in allowed)
         if not _suffices(room, ask, row, free, devices, everyone):
             continue
-        chosen = _fewest(lambda tried: _suffices(room, ask, row, free, devices, tried), allowed)
-        count = sum(n * each.tasks for each, n in chosen)
-        total = sum(n * each.tasks * each.priority for each, n in chosen)
-        return _Worth(highest, count, total, row), chosen
+        chosen = _fewest_victims(
+            lambda tried: _suffices(room, ask, row, free, devices, tried), allowed
+        )
+        count = sum(n * victim.tasks for victim, n in chosen)
+        total = sum(n * victim.tasks * victim.priority for victim, n in chosen)
+        return _Cost(highest, count, total, row), chosen
     return None
 
 
@@ -193,7 +195,7 @@ def _suffices(
     chosen: _Chosen,
 ) -> bool:
     """Return whether the task fits after these victims have ended."""
-    after, idle = _freed(free, devices, chosen)
+    after, idle = _after_eviction(free, devices, chosen)
     if (after[list(ask.columns)] < ask.amounts[list(ask.columns)]).any():
         return False
     if ask.gpu is None:
@@ -204,7 +206,7 @@ def _suffices(
     return bool(devices_fit(usable[None, :], ask.gpu.count, ask.gpu.millis_per_gpu)[0])
 
 
-def _freed(
+def _after_eviction(
     free: NDArray[np.int64], devices: NDArray[np.int64], chosen: _Chosen
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     """Return the free amounts and devices after these victims have ended."""
@@ -214,8 +216,8 @@ def _freed(
     return free, devices
 
 
-def _fewest(suffices: Callable[[_Chosen], bool], allowed: list[_Victims]) -> _Chosen:
-    """Return the fewest victims that make enough room, given that all of them do.
+def _fewest_victims(suffices: Callable[[_Chosen], bool], allowed: list[_Victims]) -> _Chosen:
+    """Return the fewest victims that free enough resources, given that all of them do.
 
     Exact for few kinds and victims; otherwise kinds are reduced one by one, the highest priority
     and the smallest tasks first.
@@ -227,13 +229,13 @@ def _fewest(suffices: Callable[[_Chosen], bool], allowed: list[_Victims]) -> _Ch
             best: tuple[int, _Chosen] | None = None
             for combination in combinations_with_replacement(range(len(allowed)), size):
                 tried = tuple((allowed[k], n) for k, n in sorted(Counter(combination).items()))
-                if all(n <= each.count for each, n in tried) and suffices(tried):
-                    total = sum(n * each.priority for each, n in tried)
+                if all(n <= victim.count for victim, n in tried) and suffices(tried):
+                    total = sum(n * victim.priority for victim, n in tried)
                     if best is None or total < best[0]:
                         best = (total, tried)
             if best is not None:
                 return best[1]
-    counts = [each.count for each in allowed]
+    counts = [victim.count for victim in allowed]
     by_need = sorted(
         range(len(allowed)), key=lambda k: (-allowed[k].priority, allowed[k].amounts.tolist())
     )
@@ -247,13 +249,13 @@ def _fewest(suffices: Callable[[_Chosen], bool], allowed: list[_Victims]) -> _Ch
             else:
                 low = middle + 1
         counts[k] = high
-    return tuple((each, n) for each, n in zip(allowed, counts, strict=True) if n)
+    return tuple((victim, n) for victim, n in zip(allowed, counts, strict=True) if n)
 
 
-def _withhold(room: Room, ask: Ask, row: int, chosen: _Chosen) -> None:
-    """Withhold the room that the task needs from those that are placed later in the round."""
+def _reserve_for_preemptor(room: Room, ask: Ask, row: int, chosen: _Chosen) -> None:
+    """Withhold the resources that the task needs from tasks placed later in the round."""
     free, devices = room.board.free[row], room.board.gpu_free[row]
-    after, idle = _freed(taken_from(free, -_ending(room, row)), devices, chosen)
+    after, idle = _after_eviction(taken_from(free, -_stopping_amounts(room, row)), devices, chosen)
     left = np.minimum(free, taken_from(after, ask.amounts))
     rows = np.array([row], dtype=np.intp)
     kept = room.board.devices_after(ask, rows, idle[None, :])[0] if ask.gpu is not None else idle

@@ -1,4 +1,4 @@
-"""The results of placement: a node for each task, or the reasons why there is none."""
+"""Defines the results of placement: a node for each task, or the reasons why there is none."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""The free room of the cluster while a round places its tasks, and the ranking of nodes.
+"""Tracks free capacity and ranks nodes while a round places its tasks.
 
 `Room` is the only mutable part of placement: a copy of a view's columns, which decreases as tasks
-are placed. For each kind of task it keeps one integer per node, its *rank*: it contains the price,
-then the loss by the score, then whether the node is unused; `NOWHERE` where the task does not fit.
-A rank depends on its own node alone, so only changed nodes are ranked again. What depends on the
-service as well is added above the price while a group is placed: how crowded the node is with its
-replicas, and its preferences.
+are placed. For each kind of task it keeps one integer per node, its *rank* (lower is better). From
+the high bits down, a rank holds the price, the bin-packing score, and whether the node is unused;
+it is `NOWHERE` where the task does not fit. A rank depends only on its own node, so only changed
+nodes are ranked again. Service-specific terms are added above the price while a group is placed:
+the node's excess replicas, and the service's preferences.
 """
 
 from __future__ import annotations
@@ -72,19 +72,19 @@ PRICE_SHIFT: Final = 25
 """Position of prices in a rank, above the score's 24 bits and one bit for unused nodes."""
 
 PRICES_MAX: Final = 2**14
-"""Prices that are told apart; dearer nodes count as the last of them."""
+"""Distinct prices in a rank; more expensive nodes count as the last of them."""
 
 CROWD_SHIFT: Final = 39
 """Position of the replicas that a node has beyond its share: they outweigh prices."""
 
 CROWD_MAX: Final = 2**9 - 1
-"""Such replicas that are told apart: more than a machine runs tasks."""
+"""The largest excess replica count in a rank; more than a node runs tasks."""
 
 COST_SHIFT: Final = 48
-"""Position of preferences in a rank: they outweigh that."""
+"""Position of preferences in a rank: they outweigh excess replicas."""
 
 COST_MAX: Final = 2**14 - 1
-"""Weights of preferences that are told apart: those of 163 of the strongest."""
+"""The largest preference cost in a rank: 163 preferences of maximum weight."""
 
 FEW_ROWS: Final = 256
 """Up to this number all rows are ranked, even where the task does not fit: that is faster."""
@@ -94,9 +94,9 @@ SPREAD_STEPS: Final = 2**20
 """Resolution of the free share of CPU and memory for the policy SPREAD."""
 
 ARRIVING_SHARE: Final = 8
-"""A round with fewer new tasks than this part of the running ones uses the latter's mix."""
+"""A round with at most 1/N as many new tasks as running ones scores by the running task mix."""
 
-_BOARD: Final = "board"  # key of a board's columns in the lineage
+_BOARD_KEY: Final = "board"  # key of a board's columns in the lineage
 _Key = TypeVar("_Key", bound=Hashable)
 
 
@@ -107,39 +107,39 @@ class Counts(Generic[_Key]):
         """Begin with the view's counts."""
         self._base = base
         self._rows = rows
-        self._mine: dict[_Key, dict[int, int]] = {}
-        self._waiting: dict[_Key, list[tuple[int, int]]] = {}  # added on first use
+        self._counts: dict[_Key, dict[int, int]] = {}
+        self._deferred: dict[_Key, list[tuple[int, int]]] = {}  # added on first use
 
     def __getitem__(self, key: _Key) -> dict[int, int]:
         """Return the counts by row; zero counts are absent."""
-        found = self._mine.get(key)
-        if found is None:
-            told = self._base.get(key, {})
-            found = self._mine[key] = {self._rows[node_id]: n for node_id, n in told.items()}
-            for row, count in self._waiting.pop(key, ()):
+        counts = self._counts.get(key)
+        if counts is None:
+            by_node = self._base.get(key, {})
+            counts = self._counts[key] = {self._rows[node_id]: n for node_id, n in by_node.items()}
+            for row, count in self._deferred.pop(key, ()):
                 self.add(key, row, count)
-        return found
+        return counts
 
     def most_at(self, key: _Key) -> int:
         """Return an upper bound of the counts of a key on any row."""
-        if key in self._mine:
-            return max(self._mine[key].values(), default=0)
-        come = sum(max(count, 0) for _, count in self._waiting.get(key, ()))
-        return max(self._base.get(key, {}).values(), default=0) + come
+        if key in self._counts:
+            return max(self._counts[key].values(), default=0)
+        added = sum(max(count, 0) for _, count in self._deferred.get(key, ()))
+        return max(self._base.get(key, {}).values(), default=0) + added
 
     def known(self) -> Iterable[_Key]:
         """Return all keys that have or had a count, in no order."""
-        return self._base.keys() | self._mine.keys() | self._waiting.keys()
+        return self._base.keys() | self._counts.keys() | self._deferred.keys()
 
     def add(self, key: _Key, row: int, count: int) -> None:
         """Add to a count."""
-        mine = self._mine.get(key)
-        if mine is None:
-            self._waiting.setdefault(key, []).append((row, count))
+        counts = self._counts.get(key)
+        if counts is None:
+            self._deferred.setdefault(key, []).append((row, count))
             return
-        mine[row] = mine.get(row, 0) + count
-        if not mine[row]:
-            del mine[row]
+        counts[row] = counts.get(row, 0) + count
+        if not counts[row]:
+            del counts[row]
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,7 +163,7 @@ class Take:
 
 @dataclass(frozen=True, slots=True)
 class Scoring:
-    """The mix to score by, and intp[n], the resources that its kinds use."""
+    """The task mix to score by, and the resource columns (intp[n]) that its kinds use."""
 
     mix: Mix
     columns: NDArray[np.intp]
@@ -261,11 +261,11 @@ class Board:
 
     def fits(self, ask: Ask, rows: NDArray[np.intp]) -> NDArray[np.bool_]:
         """Return the rows with room for one more task: bool[n_rows]."""
-        found: NDArray[np.bool_] = np.logical_and.reduce(self.free[rows] >= ask.floor, axis=1)
+        fits: NDArray[np.bool_] = np.logical_and.reduce(self.free[rows] >= ask.floor, axis=1)
         if ask.gpu is not None:
             devices = self.usable_devices(ask, rows)
-            found &= devices_fit(devices, ask.gpu.count, ask.gpu.millis_per_gpu)
-        return found
+            fits &= devices_fit(devices, ask.gpu.count, ask.gpu.millis_per_gpu)
+        return fits
 
     def usable_devices(self, ask: Ask, rows: NDArray[np.intp] | slice) -> NDArray[np.int64]:
         """Return the free part of usable devices, -1 for others: int64[n_rows, n_devices]."""
@@ -292,14 +292,14 @@ class Board:
         if ask.policy is PackingPolicy.SPREAD:
             return (self.emptiness(ask, rows, self.free[rows]) << 1) | (self.low[rows] & 1)
         if self.has_unknown:
-            self._learn()
+            self._compute_missing_values()
         room = self.room[rows]
         room -= kind.scored
         after = self.worth(rows, room, self.devices_after(ask, rows, self.gpu_free[rows]))
         kind.after[rows] = after
         return (steps_lost(self.values[rows], after) << 1) | self.low[rows]
 
-    def _learn(self) -> None:
+    def _compute_missing_values(self) -> None:
         """Compute the missing values."""
         rows = np.flatnonzero(np.isnan(self.values))
         self.values[rows] = self.worth(rows, self.room[rows], self.gpu_free[rows])
@@ -382,7 +382,7 @@ class Room:
         """
         self.view = view
         scoring, self._is_shared = _scoring(view, groups)
-        kept = view.lineage.take(_BOARD, view.position) if self._is_shared else None
+        kept = view.lineage.take(_BOARD_KEY, view.position) if self._is_shared else None
         self.board = Board(view, scoring, kept)
         self.replicas = Counts(view.replicas, view.rows)
         self.ports = Counts[PortUse](view.ports, view.rows)
@@ -390,7 +390,7 @@ class Room:
         self.repellers = dict(view.repellers)
         self.takes: list[Take] = []
         self.evicted: dict[tuple[int, ServiceKey], int] = {}
-        self._log: list[int] = []
+        self._changed_rows: list[int] = []
         self._ranked: dict[Hashable, Ranked] = {}
         self._known: dict[int, Ranked] = {}  # by identity of the asks kept below
         self._asks: dict[Hashable, Ask] = {}
@@ -398,14 +398,14 @@ class Room:
     def ask(self, group: TaskGroup) -> Ask:
         """Return the requests of a group, computed once per lineage."""
         key = (id(group.spec), group.project_policy)
-        found = self._asks.get(key)
-        if found is None:  # the ask keeps the specification alive, so its id is not reused
-            found = self.view.lineage.asks.get(key)
-            if found is None:
-                found = ask_of(self.view, group.spec, group.project_policy)
-                self.view.lineage.keep_ask(key, found)
-            self._asks[key] = found
-        return found
+        request = self._asks.get(key)
+        if request is None:  # the ask keeps the specification alive, so its id is not reused
+            request = self.view.lineage.asks.get(key)
+            if request is None:
+                request = ask_of(self.view, group.spec, group.project_policy)
+                self.view.lineage.keep_ask(key, request)
+            self._asks[key] = request
+        return request
 
     def fixed(self, ask: Ask) -> FixedMasks:
         """Return the conditions on nodes' attributes."""
@@ -413,7 +413,7 @@ class Room:
 
     def ranks(self, ask: Ask) -> NDArray[np.int64]:
         """Return the rank of every node for one more task: int64[n_nodes]. Not to be changed."""
-        kind = self._kind(ask)
+        kind = self._ranking_for(ask)
         rows = np.flatnonzero(kind.is_stale)
         if len(rows):
             self.board.rank(kind, rows)
@@ -426,25 +426,25 @@ class Room:
             ask: The task.
             barred: Excluded rows, or None.
         """
-        kind = self._kind(ask)
+        kind = self._ranking_for(ask)
         if barred is None:
-            return self._first(kind)
+            return self._best_row(kind)
         ranks, is_stale = kind.ranks[barred], kind.is_stale[barred]
         kind.ranks[barred], kind.is_stale[barred] = NOWHERE, False
-        row = self._first(kind)
+        row = self._best_row(kind)
         kind.ranks[barred], kind.is_stale[barred] = ranks, is_stale
         return row
 
     def rows_of(self, node_ids: Iterable[NodeId]) -> NDArray[np.bool_]:
-        """Return where these nodes are: bool[n_nodes]."""
-        found = np.zeros(len(self.view.nodes), dtype=np.bool_)
-        found[[self.view.rows[each] for each in node_ids if each in self.view.rows]] = True
-        return found
+        """Return a mask of these nodes: bool[n_nodes]."""
+        mask = np.zeros(len(self.view.nodes), dtype=np.bool_)
+        mask[[self.view.rows[node_id] for node_id in node_ids if node_id in self.view.rows]] = True
+        return mask
 
     @contextmanager
     def only(self, ask: Ask, allowed: NDArray[np.bool_]) -> Iterator[None]:
-        """Let a kind of task fit on some nodes alone: bool[n_nodes]."""
-        kind = self._kind(ask)
+        """Temporarily restrict a kind of task to the allowed nodes: bool[n_nodes]."""
+        kind = self._ranking_for(ask)
         barred = np.flatnonzero(~allowed)
         ranks, is_stale = kind.ranks[barred], kind.is_stale[barred]
         kind.ranks[barred], kind.is_stale[barred] = NOWHERE, False
@@ -453,7 +453,7 @@ class Room:
         finally:
             kind.ranks[barred], kind.is_stale[barred] = ranks, is_stale
 
-    def _first(self, kind: Ranked) -> int | None:
+    def _best_row(self, kind: Ranked) -> int | None:
         """Return the row with the lowest rank; None: there is none.
 
         Of the changed rows, only those are ranked again whose price alone does not exclude them.
@@ -469,46 +469,46 @@ class Room:
             row = int(kind.ranks.argmin())
         return row if kind.ranks[row] < NOWHERE else None
 
-    def _kind(self, ask: Ask) -> Ranked:
+    def _ranking_for(self, ask: Ask) -> Ranked:
         """Return the ranks of a kind of task, with those of changed rows marked as stale."""
-        found = self._known.get(id(ask))
-        if found is None:
-            found = self._ranked.get(ask.key) or self._first_ranks(ask)
-            self._ranked[ask.key] = self._known[id(ask)] = found
-        if found.seen < len(self._log):
-            found.outdate(np.array(self._log[found.seen :], dtype=np.intp))
-            found.seen = len(self._log)
-        return found
+        ranking = self._known.get(id(ask))
+        if ranking is None:
+            ranking = self._ranked.get(ask.key) or self._initial_ranking(ask)
+            self._ranked[ask.key] = self._known[id(ask)] = ranking
+        if ranking.seen < len(self._changed_rows):
+            ranking.outdate(np.array(self._changed_rows[ranking.seen :], dtype=np.intp))
+            ranking.seen = len(self._changed_rows)
+        return ranking
 
-    def _first_ranks(self, ask: Ask) -> Ranked:
+    def _initial_ranking(self, ask: Ask) -> Ranked:
         """Return the ranks at the start, from the lineage if it has them."""
         view, board = self.view, self.board
         allowed = self.fixed(ask).all & view.accepts_new
         taken = view.lineage.take(ask.key, view.position) if self._is_shared else None
         if taken is not None:
             kept, rows = taken
-            found = Ranked(ask, board.scored, allowed, *kept.columns)
-            found.outdate(rows)
-            return found
+            ranking = Ranked(ask, board.scored, allowed, *kept.columns)
+            ranking.outdate(rows)
+            return ranking
         n_nodes = len(view.nodes)
         ranks = np.full(n_nodes, NOWHERE, dtype=np.int64)
         unknown, stale = np.full(n_nodes, np.nan), np.ones(n_nodes, dtype=np.bool_)
         return Ranked(ask, board.scored, allowed, ranks, unknown, stale)
 
     def keep(self) -> None:
-        """Keep computed columns for later rooms of this view and of those folded from it.
+        """Cache the computed columns for later placements on this view or one derived from it.
 
-        This room must not be used afterwards.
+        This object must not be used afterwards.
         """
         if not self._is_shared:
             return
         lineage, position = self.view.lineage, self.view.position
-        changed = np.array(sorted(set(self._log)), dtype=np.intp)
+        changed = np.array(sorted(set(self._changed_rows)), dtype=np.intp)
         for key, kind in self._ranked.items():
             kind.outdate(changed)  # the view does not contain the placed tasks
             lineage.keep(key, Kept((kind.ranks, kind.after, kind.is_stale), position))
         self.board.reset(self.view, changed)
-        lineage.keep(_BOARD, Kept(self.board.columns, position))
+        lineage.keep(_BOARD_KEY, Kept(self.board.columns, position))
 
     def take(
         self,
@@ -533,7 +533,7 @@ class Room:
         if ask.rules and repels(group.spec):
             self.repellers[group.service] = group.spec
         if len(rows) == 1 and counts[0] == 1:
-            self._count_one(take, rows[0])
+            self._subtract_one(take, rows[0])
         else:
             self._count(take, 1)
 
@@ -547,7 +547,7 @@ class Room:
             self._count(take, -1)
 
     def release(self, group: TaskGroup, row: int) -> None:
-        """Free the room of one running task of a group on a node, except its devices."""
+        """Free the resources of one running task of a group on a node, except its GPUs."""
         self._count(Take(group.service, self.ask(group), [row], [1], ()), -1)
 
     def withhold(self, row: int, free: NDArray[np.int64], devices: NDArray[np.int64]) -> None:
@@ -561,9 +561,9 @@ class Room:
         self.board.gpu_free[row] = devices
         self.board.free[row] = free
         self.board.amounts(np.array([row], dtype=np.intp))
-        self._log.append(row)
+        self._changed_rows.append(row)
 
-    def _count_one(self, take: Take, row: int) -> None:
+    def _subtract_one(self, take: Take, row: int) -> None:
         """Subtract one task, using the value that its ranking has computed."""
         board, ask = self.board, take.ask
         free = board.free
@@ -577,7 +577,7 @@ class Room:
         board.values[row] = after = kind.after[row]
         board.has_unknown |= bool(after != after)
         board.low[row] &= -2
-        self._log.append(row)
+        self._changed_rows.append(row)
         self.replicas.add(take.service, row, 1)
         for use in ask.ports:
             self.ports.add(use, row, 1)
@@ -588,7 +588,7 @@ class Room:
         taken = np.array(take.counts, dtype=np.int64)[:, None] * (ask.amounts * sign)
         board.free[rows] = taken_from(board.free[rows], taken)
         board.amounts(rows)
-        self._log += take.rows
+        self._changed_rows += take.rows
         for row, count in zip(take.rows, take.counts, strict=True):
             self.replicas.add(take.service, row, count * sign)
             for use in ask.ports:

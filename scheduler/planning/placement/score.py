@@ -1,4 +1,4 @@
-"""The bin-packing score: the value that a node loses by taking a task; lower is better.
+"""Computes the bin-packing score: the usable capacity that a node loses by taking a task.
 
 The value of a node's free amounts is what the cluster's mix of tasks could still do with them. For
 each kind of task in the mix, count how many of it would fit: the minimum, over the resources, of
@@ -265,7 +265,7 @@ def worth_of(
         return _worth_of(room, devices, models, mix)
     blocks = [slice(at, at + BLOCK_ROWS) for at in range(0, len(room), BLOCK_ROWS)]
     return np.concatenate(
-        [_worth_of(room[each], devices[each], models[each], mix) for each in blocks]
+        [_worth_of(room[block], devices[block], models[block], mix) for block in blocks]
     )
 
 

@@ -1,4 +1,4 @@
-"""Places all new tasks of a round on nodes: `place`.
+"""Provides `place`, which assigns all new tasks of a scheduling round to nodes.
 
 Guarantees, whatever the input:
 
@@ -54,7 +54,7 @@ from dray.scheduler.planning.placement.room import Room
 
 __all__ = ["Placer", "place"]
 
-_NOTHING: Final = Filled([], [])
+_NOTHING_PLACED: Final = Filled([], [])
 
 
 def place(cluster: ClusterView, groups: Sequence[TaskGroup]) -> PlacementResult:
@@ -84,15 +84,15 @@ class Placer:
             expected: The groups that will be placed, as far as known, for the score.
         """
         self._room = Room(cluster, expected)
-        self._homes: dict[str, Home] = {}  # of the households of one call
+        self._colocation_targets: dict[str, Home] = {}  # by co-location group, for one call
 
     def place(self, groups: Sequence[TaskGroup]) -> PlacementResult:
         """Return a node for every slot of every group, or why there is none."""
-        self._homes = {}
+        self._colocation_targets = {}
         if len(groups) == 1 and len(groups[0].slots) == 1 and groups[0].household is None:
             filled = self._fill(groups[0])
             if filled.rows:
-                return PlacementResult((self._answer(groups[0], filled),), turns=(0,))
+                return PlacementResult((self._placed_group(groups[0], filled),), turns=(0,))
         turns = turns_of(self._room.view, groups)
         placed: dict[int, PlacedGroup] = {}
         unplaced: dict[int, Unplaced] = {}
@@ -100,7 +100,7 @@ class Placer:
         start = 0
         while start < len(turns):
             end = _end_of_gang(groups, turns, start)
-            evicted += self._turn(groups, turns[start:end], placed, unplaced)
+            evicted += self._place_gang(groups, turns[start:end], placed, unplaced)
             start = end
         return PlacementResult(
             tuple(placed[index] for index in sorted(placed)),
@@ -113,7 +113,7 @@ class Placer:
         """Keep computed columns for the next placement on this view, or on one folded from it."""
         self._room.keep()
 
-    def _turn(
+    def _place_gang(
         self,
         groups: Sequence[TaskGroup],
         members: Sequence[int],
@@ -123,57 +123,60 @@ class Placer:
         """Place one group, or the groups of one gang; add to `placed` and `unplaced`."""
         mark = len(self._room.takes)
         filled: dict[int, Filled] = {}
-        housed: dict[int, TaskGroup] = {}
+        pinned: dict[int, TaskGroup] = {}
         for index in members:
-            group = self._housed(groups[index])
+            group = self._pin_to_colocation_node(groups[index])
             if group is None:
-                filled[index], unplaced[index] = _NOTHING, self._refusal(groups[index], 0)
+                filled[index], unplaced[index] = (
+                    _NOTHING_PLACED,
+                    self._explain_unplaced(groups[index], 0),
+                )
                 continue
-            housed[index] = group
+            pinned[index] = group
             filled[index] = self._fill(group)
             if len(filled[index].rows) < len(group.slots):
-                unplaced[index] = self._refusal(group, len(filled[index].rows))
+                unplaced[index] = self._explain_unplaced(group, len(filled[index].rows))
         refused = [index for index in members if index in unplaced]
         if refused and groups[members[0]].gang:
             self._room.take_back(mark)
             for index in members:
-                unplaced[index] = self._refusal(groups[index], 0, unplaced.get(index))
+                unplaced[index] = self._explain_unplaced(groups[index], 0, unplaced.get(index))
             return []
         for index in members:
             if filled[index].rows:
-                placed[index] = self._answer(groups[index], filled[index])
-        found: list[Eviction] = []
+                placed[index] = self._placed_group(groups[index], filled[index])
+        preempted: list[Eviction] = []
         for index in refused:
-            if index in housed and groups[index].spec.dray.preempt:
-                found += evictions(self._room, housed[index], unplaced[index].slots)
-        return found
+            if index in pinned and groups[index].spec.dray.preempt:
+                preempted += evictions(self._room, pinned[index], unplaced[index].slots)
+        return preempted
 
     def _fill(self, group: TaskGroup) -> Filled:
-        """Place as many tasks of a group as find room on its nodes."""
+        """Place as many tasks of a group as fit on its allowed nodes."""
         if group.among is None:
             return fill(self._room, group)
         with self._room.only(self._room.ask(group), self._room.rows_of(group.among)):
             return fill(self._room, group)
 
-    def _housed(self, group: TaskGroup) -> TaskGroup | None:
-        """Return a group with the node of its household; None: that has no room for it.
+    def _pin_to_colocation_node(self, group: TaskGroup) -> TaskGroup | None:
+        """Return the group pinned to its co-location group's node; None if it fits on none.
 
-        Who may end others then goes anywhere, and the household follows.
+        A group that may preempt is then left unpinned, and its co-location group follows it.
         """
         household = group.household
         if household is None:
             return group
-        home = self._homes.get(household.name)
+        home = self._colocation_targets.get(household.name)
         if home is None:
             home = home_of(self._room, group)
-        elif home.node_id is None:  # nor was there room for the ones before, which are larger
+        elif home.node_id is None:  # the earlier, larger groups did not fit either
             home = replace(home, node_id=node_among(self._room, group, home.large))
-        self._homes[household.name] = home
+        self._colocation_targets[household.name] = home
         if home.node_id is not None:
             return replace(group, pinned_to=home.node_id)
         return group if group.spec.dray.preempt or not home.large.any() else None
 
-    def _answer(self, group: TaskGroup, filled: Filled) -> PlacedGroup:
+    def _placed_group(self, group: TaskGroup, filled: Filled) -> PlacedGroup:
         nodes = self._room.view.nodes
         node_ids = tuple([nodes[row].node_id for row in filled.rows])
         if not filled.devices:
@@ -184,7 +187,9 @@ class Placer:
         )
         return PlacedGroup(group.service, group.slots[: len(node_ids)], node_ids, gpu_ids)
 
-    def _refusal(self, group: TaskGroup, done: int, before: Unplaced | None = None) -> Unplaced:
+    def _explain_unplaced(
+        self, group: TaskGroup, done: int, before: Unplaced | None = None
+    ) -> Unplaced:
         """Return why the slots after the first ones have no node.
 
         Args:
@@ -197,11 +202,11 @@ class Placer:
         if group.gang:
             nowhere = np.zeros(len(self._room.view.nodes), dtype=np.bool_)
             masks.append((RefusalReason.GANG, nowhere))
-        home = None if group.household is None else self._homes[group.household.name]
+        home = None if group.household is None else self._colocation_targets[group.household.name]
         if home is not None and home.node_id is None and home.large.any():
             masks.append((RefusalReason.HOUSEHOLD, home.large))
-        found = explain(self._room, group, masks, group.slots[done:])
-        return found if before is None else explain_again(found, before)
+        unplaced = explain(self._room, group, masks, group.slots[done:])
+        return unplaced if before is None else explain_again(unplaced, before)
 
 
 def explain_again(whole: Unplaced, before: Unplaced) -> Unplaced:

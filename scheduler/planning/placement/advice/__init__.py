@@ -1,1 +1,1 @@
-"""What would help when tasks find no node, and which moves would even out the cluster."""
+"""Explains why tasks cannot be placed, and plans moves that rebalance or consolidate nodes."""

@@ -1,14 +1,13 @@
-"""Plans moves that empty nodes, so that they can be switched off.
+"""Plans consolidation: moves that empty nodes so that they can be shut down.
 
 A set of nodes is closed at once and all their tasks are placed on the others, so that no task moves
-twice. The set is the longest prefix of an order of the nodes (fewest tasks first, least loaded
-first, or fewest tasks for its price first) that finds room within the budget, plus single nodes
-that can still be added.
+twice. The set is the longest prefix of a node order (fewest tasks, lowest load, or fewest tasks per
+price) whose tasks fit elsewhere within the move budget, plus any single nodes that can be added.
 
-A node is only closed if that is worth the disruption: its share of the price of all nodes in use is
-at least half of its share of all tasks that would move. And no machine gets more than half of a
-service's replicas by it. Tasks of global services hold no node open: they end with it. Managers are
-not closed: they hold the cluster's state, and cannot go.
+A node is closed only if that is worth the disruption: its share of the price of all nodes in use
+must be at least half of its share of the tasks. No node may end up with more than half of a
+service's replicas. Tasks of global services do not keep a node open. Managers are never closed,
+because they hold the cluster's state.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ ADDED_MAX: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
-class _Closing:
+class _Consolidation:
     """Moves that empty a set of rows, and the price of these nodes."""
 
     rows: frozenset[int]
@@ -51,7 +50,7 @@ class _Closing:
         return (self.price, -len(self.moves))
 
 
-_NOTHING: Final = _Closing(frozenset(), (), 0.0)
+_NO_MOVES: Final = _Consolidation(frozenset(), (), 0.0)
 
 
 def compacted(
@@ -65,7 +64,7 @@ def compacted(
         stays: Services that are not moved.
     """
     prices = cluster.attributes.prices(cluster.rules.price_label)
-    tasks = np.array([_size(node) for node in cluster.nodes], dtype=np.int64)
+    tasks = np.array([_count_tasks_to_move(node) for node in cluster.nodes], dtype=np.int64)
     rows = [row for row in _worth_closing(prices, tasks) if _can_close(cluster.nodes[row], stays)]
     loads = loads_of(cluster, cluster.free)
     orders: list[Callable[[int], tuple[float, float]]] = [
@@ -75,16 +74,16 @@ def compacted(
     if prices.min(initial=np.inf) < prices.max(initial=0.0):
         orders.append(lambda row: (float(tasks[row]) / max(float(prices[row]), 1e-9), 0.0))
     search = _Search(cluster, budget_moves, prices, tasks)
-    best = _NOTHING
+    best = _NO_MOVES
     for order in orders:
-        best = max(best, search.longest(sorted(rows, key=order)), key=lambda each: each.worth)
+        best = max(best, search.longest(sorted(rows, key=order)), key=lambda plan: plan.worth)
     emptied = tuple(cluster.nodes[row].node_id for row in sorted(best.rows))
     after = loads_of(cluster, _free_after(cluster, best.moves))
     return best.moves, emptied, (float(loads.max(initial=0.0)), float(after.max(initial=0.0)))
 
 
-def _leaving(node: PlacementNode) -> list[RunningShare]:
-    """Return what must move before a node can go."""
+def _shares_to_move(node: PlacementNode) -> list[RunningShare]:
+    """Return the tasks that must move before a node can be shut down."""
     return [
         share
         for share in node.running
@@ -92,8 +91,8 @@ def _leaving(node: PlacementNode) -> list[RunningShare]:
     ]
 
 
-def _size(node: PlacementNode) -> int:
-    return sum(share.count for share in _leaving(node))
+def _count_tasks_to_move(node: PlacementNode) -> int:
+    return sum(share.count for share in _shares_to_move(node))
 
 
 def _worth_closing(prices: NDArray[np.float64], tasks: NDArray[np.int64]) -> list[int]:
@@ -106,7 +105,7 @@ def _worth_closing(prices: NDArray[np.float64], tasks: NDArray[np.int64]) -> lis
 
 def _can_close(node: PlacementNode, stays: AbstractSet[ServiceKey]) -> bool:
     may_go = node.accepts_new and not node.is_manager
-    return may_go and all(is_movable(share, stays) for share in _leaving(node))
+    return may_go and all(is_movable(share, stays) for share in _shares_to_move(node))
 
 
 class _Search:
@@ -123,30 +122,30 @@ class _Search:
         self._budget_moves = budget_moves
         self._prices = prices
         self._tasks = tasks
-        self._most = _closable_most(cluster, tasks)
+        self._nodes_max = _closable_nodes_max(cluster, tasks)
 
-    def longest(self, order: Sequence[int]) -> _Closing:
+    def longest(self, order: Sequence[int]) -> _Consolidation:
         """Return the longest prefix of an order that can be closed, with single nodes added."""
         sizes = np.cumsum([0, *(int(self._tasks[row]) for row in order)])
         within = int(np.searchsorted(sizes, self._budget_moves, side="right")) - 1
-        low, high, best = 0, min(within, self._most), _NOTHING
+        low, high, best = 0, min(within, self._nodes_max), _NO_MOVES
         while low < high:
             middle = (low + high + 1) // 2
-            found = self._closed(order[:middle])
-            if found is None:
+            plan = self._try_closing(order[:middle])
+            if plan is None:
                 high = middle - 1
             else:
-                low, best = middle, found
+                low, best = middle, plan
         for row in order[low : low + ADDED_MAX]:
             size = len(best.moves) + int(self._tasks[row])
-            if size <= self._budget_moves and len(best.rows) < self._most:
-                best = self._closed([*best.rows, row]) or best
+            if size <= self._budget_moves and len(best.rows) < self._nodes_max:
+                best = self._try_closing([*best.rows, row]) or best
         return best
 
-    def _closed(self, rows: Sequence[int]) -> _Closing | None:
+    def _try_closing(self, rows: Sequence[int]) -> _Consolidation | None:
         """Return the moves that empty these rows together; None if they cannot be emptied."""
         cluster, closing = self._cluster, frozenset(rows)
-        shut = [
+        cordoned = [
             replace(node, accepts_new=False)
             for row, node in enumerate(cluster.nodes)
             if node.accepts_new and (row in closing or not self._tasks[row])
@@ -155,14 +154,14 @@ class _Search:
         specs: dict[tuple[ServiceKey, int], ServiceSpec] = {}
         for row in sorted(closing):
             node = cluster.nodes[row]
-            for share in _leaving(node):
+            for share in _shares_to_move(node):
                 assert share.spec is not None
                 key = (share.service, id(share.spec))  # revisions of a service are moved apart
                 sources.setdefault(key, []).extend([node.node_id] * share.count)
                 specs[key] = share.spec
         groups = [successors(key[0], specs[key], len(listed)) for key, listed in sources.items()]
-        result = place(folded(cluster, shut), groups)
-        if result.unplaced or not self._keeps_apart(specs, result.groups):
+        result = place(folded(cluster, cordoned), groups)
+        if result.unplaced or not self._keeps_replicas_spread(specs, result.groups):
             return None
         moves: list[Move] = []
         placed = list(zip(result.groups, sources.values(), strict=True))
@@ -172,31 +171,31 @@ class _Search:
                 Move(group.service, source, target, devices)
                 for source, target, devices in zip(listed, group.node_ids, gpu_ids, strict=True)
             ]
-        return _Closing(closing, tuple(moves), float(self._prices[list(closing)].sum()))
+        return _Consolidation(closing, tuple(moves), float(self._prices[list(closing)].sum()))
 
-    def _keeps_apart(
+    def _keeps_replicas_spread(
         self, specs: dict[tuple[ServiceKey, int], ServiceSpec], groups: Sequence[PlacedGroup]
     ) -> bool:
         """Return whether no node gets more than half of a service's replicas."""
-        come: Counter[tuple[ServiceKey, NodeId]] = Counter()
+        arriving: Counter[tuple[ServiceKey, NodeId]] = Counter()
         for group in groups:
-            come.update((group.service, node_id) for node_id in group.node_ids)
+            arriving.update((group.service, node_id) for node_id in group.node_ids)
         wanted = {key[0]: spec.mode.replicas for key, spec in specs.items()}
         return all(
             wanted[service] <= 1
             or count + self._cluster.replicas[service].get(node_id, 0)
             <= apart_most(wanted[service])
-            for (service, node_id), count in come.items()
+            for (service, node_id), count in arriving.items()
         )
 
 
-def _closable_most(cluster: ClusterView, tasks: NDArray[np.int64]) -> int:
+def _closable_nodes_max(cluster: ClusterView, tasks: NDArray[np.int64]) -> int:
     """Return an upper bound of the nodes that can be emptied: the largest ones hold everything."""
     in_use = np.flatnonzero(tasks).tolist()
     kept = [
         (share.count * share.reservations.cpu_millis, share.count * share.reservations.memory_bytes)
         for row in in_use
-        for share in _leaving(cluster.nodes[row])
+        for share in _shares_to_move(cluster.nodes[row])
     ]
     needed = 0
     for column in range(2):  # CPU and memory, in which every node is limited
@@ -212,7 +211,7 @@ def _free_after(cluster: ClusterView, moves: Iterable[Move]) -> NDArray[np.int64
     for move in moves:
         source, target = cluster.rows[move.from_node], cluster.rows[move.to_node]
         running = cluster.nodes[source].running
-        spec = next(each.spec for each in running if each.service == move.service and each.spec)
+        spec = next(share.spec for share in running if share.service == move.service and share.spec)
         ask = room.ask(successors(move.service, spec, 1))
         room.board.free[source] += ask.amounts
         room.board.free[target] -= ask.amounts

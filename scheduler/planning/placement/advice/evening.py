@@ -1,13 +1,12 @@
-"""Plans moves that even out the nodes.
+"""Plans rebalancing moves that spread replicas and even out the load of nodes.
 
-First, replicas of a service go apart: one moves off a node that has more than its share of them to
-one with at least two fewer. Then load does: a task moves from the fullest node to the emptiest that
-takes it, if that is worth the disruption. It is when the fuller of the two nodes becomes emptier by
-at least half of an average task's load: the move's part of the savings is then at least half of its
-part of the disruption, each as a share of the whole cluster.
+Replicas come first: one moves from a node that has more than its share of them to a node with at
+least two fewer. Then load: a task moves from the fullest node to the emptiest one that can take it,
+if the load of the fuller of the two drops by at least half of an average task's load. That makes
+the move's share of the benefit at least half of its share of the disruption.
 
-Both parts only ever lower a measure, the second without raising the first. So no move undoes
-another, and when all are made there is nothing left to do.
+Each phase only lowers its own measure, and the second never raises the first's. So no move undoes
+another, and the plan converges.
 """
 
 from __future__ import annotations
@@ -29,13 +28,13 @@ from dray.scheduler.planning.placement.room import Room
 __all__ = ["WORTH_MIN", "evened"]
 
 WORTH_MIN: Final = 0.5
-"""Least part of the savings by a move, divided by its part of the disruption."""
+"""The minimum ratio of a move's share of the benefit to its share of the disruption."""
 
 TRIES_MAX: Final = 16
 """Services of one node that are tried, the best first."""
 
 TARGETS: Final = (1, 8, 64)
-"""How many of the emptiest nodes are tried at once, before all."""
+"""How many of the emptiest nodes are tried in each attempt, before all nodes are."""
 
 
 def evened(
@@ -48,26 +47,26 @@ def evened(
         budget_moves: Limit of the number of moves.
         stays: Services that are not moved.
     """
-    fleet = _Fleet(cluster, stays)
-    before = float(fleet.loads().max(initial=0.0))
+    balancer = _Balancer(cluster, stays)
+    before = float(balancer.loads().max(initial=0.0))
     moves: list[Move] = []
-    while len(moves) < budget_moves and (move := fleet.apart() or fleet.lighter()):
+    while len(moves) < budget_moves and (move := balancer.apart() or balancer.lighter()):
         moves.append(move)
-    return tuple(moves), (before, float(fleet.loads().max(initial=0.0)))
+    return tuple(moves), (before, float(balancer.loads().max(initial=0.0)))
 
 
-class _Fleet:
-    """The nodes while moves are chosen. `apart` and `lighter` make one each, or return None."""
+class _Balancer:
+    """The nodes' state while moves are chosen. `apart` and `lighter` each make at most one."""
 
     def __init__(self, view: ClusterView, stays: AbstractSet[ServiceKey]) -> None:
         self._view = view
         self._room = Room(view)
-        self._left = [_movable_tasks(node, stays) for node in view.nodes]
+        self._movable = [_movable_tasks(node, stays) for node in view.nodes]
         self._capacity = view.capacity[:, :2].astype(np.float64)
-        self._capacity[~view.accepts_new] = np.inf  # neither left nor entered
+        self._capacity[~view.accepts_new] = np.inf  # neither a source nor a target
         self._used = np.array([_used(node) for node in view.nodes]).reshape(-1, 2)
-        self._least = WORTH_MIN * float(self.loads().sum()) / max(view.tasks, 1)
-        self._is_done = np.array([not each for each in self._left], dtype=np.bool_)
+        self._gain_min = WORTH_MIN * float(self.loads().sum()) / max(view.tasks, 1)
+        self._is_done = np.array([not movable for movable in self._movable], dtype=np.bool_)
         self._crowded = sorted(self._crowded_services(), reverse=True)
         self._groups: dict[ServiceKey, TaskGroup] = {}
 
@@ -83,10 +82,10 @@ class _Fleet:
         while self._crowded:
             service = self._crowded[-1]
             counts = self._counts(service)
-            has_any = np.array([service in each for each in self._left])
+            has_any = np.array([service in movable for movable in self._movable])
             source = int(np.where(has_any, counts, -1).argmax())
             if counts[source] > node_share(self._spec(service).mode.replicas) and has_any[source]:
-                move = self._made(service, source, counts + 1 < counts[source])
+                move = self._try_move(service, source, counts + 1 < counts[source])
                 if move is not None:
                     return move
             self._crowded.pop()
@@ -97,16 +96,16 @@ class _Fleet:
         while not self._is_done.all():
             loads = self.loads()
             source = int(np.where(self._is_done, -1.0, loads).argmax())
-            most = loads[source] - self._least  # of the fuller node afterwards
-            if loads[self._view.accepts_new].min(initial=np.inf) >= most:
+            load_max = loads[source] - self._gain_min  # of the fuller node afterwards
+            if loads[self._view.accepts_new].min(initial=np.inf) >= load_max:
                 return None
-            for service in self._best(source, loads):
+            for service in self._best_services(source, loads):
                 counts, spec = self._counts(service), self._spec(service)
                 keeps_apart = counts + 1 <= max(node_share(spec.mode.replicas), int(counts[source]))
-                allowed = (loads + self._load_of(spec) <= most) & (
+                allowed = (loads + self._load_of(spec) <= load_max) & (
                     keeps_apart | (spec.mode.replicas <= 1)
                 )
-                move = self._made(service, source, allowed)
+                move = self._try_move(service, source, allowed)
                 if move is not None:
                     return move
             self._is_done[source] = True
@@ -114,26 +113,28 @@ class _Fleet:
 
     def _crowded_services(self) -> Iterator[ServiceKey]:
         """Yield the services with more than their share of replicas on a node."""
-        for service in {service for each in self._left for service in each}:
+        for service in {service for movable in self._movable for service in movable}:
             replicas = self._view.services[service].mode.replicas
-            most = max(self._view.replicas[service].values())
-            if replicas > 1 and most > node_share(replicas):
+            count_max = max(self._view.replicas[service].values())
+            if replicas > 1 and count_max > node_share(replicas):
                 yield service
 
-    def _best(self, source: int, loads: NDArray[np.float64]) -> list[ServiceKey]:
+    def _best_services(self, source: int, loads: NDArray[np.float64]) -> list[ServiceKey]:
         """Return the services of a node whose move to the emptiest one would gain most."""
         emptiest = int(np.where(self._view.accepts_new, loads, np.inf).argmin())
         ranked = []
-        for service in self._left[source]:
+        for service in self._movable[source]:
             load = self._load_of(self._spec(service))
             after = max(loads[source] - load[source], loads[emptiest] + load[emptiest])
-            if load[source] >= self._least:
+            if load[source] >= self._gain_min:
                 counts = self._room.replicas[service]
                 beside = counts.get(emptiest, 0) - counts.get(source, 0)
                 ranked.append((round(float(after), 6), beside, service))
         return [service for _, _, service in sorted(ranked)[:TRIES_MAX]]
 
-    def _made(self, service: ServiceKey, source: int, allowed: NDArray[np.bool_]) -> Move | None:
+    def _try_move(
+        self, service: ServiceKey, source: int, allowed: NDArray[np.bool_]
+    ) -> Move | None:
         """Move a task to the emptiest of the allowed nodes that takes it; None: none does."""
         allowed = allowed & self._view.accepts_new
         allowed[source] = False
@@ -141,28 +142,28 @@ class _Fleet:
         rows = rows[np.argsort(self.loads()[rows], kind="stable")]
         group = self._groups.get(service) or successors(service, self._spec(service), 1)
         self._groups[service] = group
-        for count in dict.fromkeys(min(each, len(rows)) for each in (*TARGETS, len(rows))):
+        for count in dict.fromkeys(min(size, len(rows)) for size in (*TARGETS, len(rows))):
             among = np.zeros(len(allowed), dtype=np.bool_)
             among[rows[:count]] = True
             with self._room.only(self._room.ask(group), among):
-                found = fill(self._room, group).rows if count else []
-            if found:
-                self._note(group, source, found[0])
+                placed_rows = fill(self._room, group).rows if count else []
+            if placed_rows:
+                self._record_move(group, source, placed_rows[0])
                 nodes = self._view.nodes
-                return Move(service, nodes[source].node_id, nodes[found[0]].node_id)
+                return Move(service, nodes[source].node_id, nodes[placed_rows[0]].node_id)
         return None
 
-    def _note(self, group: TaskGroup, source: int, target: int) -> None:
+    def _record_move(self, group: TaskGroup, source: int, target: int) -> None:
         """Count a task on its new node, and no longer on the old one."""
         self._room.release(group, source)
         amounts = np.array(group.spec.task.reservations.counted)
         self._used[source] -= amounts
         self._used[target] += amounts
-        left = self._left[source]
-        left[group.service] -= 1
-        if not left[group.service]:
-            del left[group.service]
-            self._is_done[source] |= not left
+        movable = self._movable[source]
+        movable[group.service] -= 1
+        if not movable[group.service]:
+            del movable[group.service]
+            self._is_done[source] |= not movable
 
     def _spec(self, service: ServiceKey) -> ServiceSpec:
         return self._view.services[service]
@@ -200,7 +201,7 @@ def _movable_tasks(node: PlacementNode, stays: AbstractSet[ServiceKey]) -> dict[
 
 
 def _used(node: PlacementNode) -> tuple[int, int]:
-    """Return what the tasks of a node count for."""
+    """Return the CPU and memory that a node's tasks count toward its load."""
     used = [(share.count, share.reservations.counted) for share in node.running]
     return (
         sum(count * amounts[0] for count, amounts in used),

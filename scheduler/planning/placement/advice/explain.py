@@ -1,8 +1,7 @@
-"""Explains why a task has no node, and names the smallest change that would help.
+"""Explains why a task cannot be placed, and suggests the smallest change that would help.
 
-The change is the largest smaller amount with which all waiting tasks find room; if there is none,
-or the tasks must be near or apart, it says how many would fit. It is written in terms of the
-Compose file.
+For a resource shortage it suggests the largest reservation with which all pending tasks fit. If
+there is none, or affinity rules apply, it says how many would fit. Suggestions use Compose syntax.
 """
 
 from __future__ import annotations
@@ -33,14 +32,14 @@ __all__ = ["explain"]
 
 _MIB: Final = 1024**2
 _VALUES_MAX: Final = 5  # of a label, in a sentence
-_MORE: Final = "only a node with more"
-_RESERVED: Final = "deploy.resources.reservations"
+_NEEDS_LARGER_NODE: Final = "only a node with more"
+_RESERVATIONS: Final = "deploy.resources.reservations"
 
 
 def explain(
     room: Room, group: TaskGroup, masks: list[Mask], slots: tuple[SlotKey, ...]
 ) -> Unplaced:
-    """Return the refusal of these slots.
+    """Return why these slots cannot be placed.
 
     Args:
         room: The cluster as it is at the group's turn.
@@ -52,11 +51,13 @@ def explain(
     reasons, counts = first_reasons(masks, len(nodes))
     if not nodes:
         return Unplaced(slots, (), None, "the cluster has no nodes: add one with dray node run")
-    told = ", ".join(f"{count.reason.value} ({count.nodes})" for count in counts)
+    summary = ", ".join(f"{count.reason.value} ({count.nodes})" for count in counts)
     of_nodes = "the only node" if len(nodes) == 1 else f"all {len(nodes)} nodes"
-    nearest = _nearest(room, room.ask(group), masks, reasons)
-    change = _change(room, group, masks, nearest, len(slots))
-    advice = f"{group.service.service} was refused by {of_nodes}: {told}. {nearest.name} {change}"
+    nearest = _nearest_node(room, room.ask(group), masks, reasons)
+    change = _suggest_change(room, group, masks, nearest, len(slots))
+    advice = (
+        f"{group.service.service} was refused by {of_nodes}: {summary}. {nearest.name} {change}"
+    )
     if room.ask(group).gpu is not None and not room.view.gpu_free.size:
         none = "the only node has none" if len(nodes) == 1 else f"none of the {len(nodes)} nodes"
         has_one = "" if len(nodes) == 1 else " has one"
@@ -64,14 +65,14 @@ def explain(
     return Unplaced(slots, tuple(counts), nearest, advice)
 
 
-def _nearest(room: Room, ask: Ask, masks: list[Mask], reasons: NDArray[np.int64]) -> Nearest:
+def _nearest_node(room: Room, ask: Ask, masks: list[Mask], reasons: NDArray[np.int64]) -> Nearest:
     """Return the node that fails the fewest conditions, then has the smallest shortage."""
     n_nodes = len(room.view.nodes)
     failed = np.zeros(n_nodes, dtype=np.int64)
     for reason, mask in masks:
         if reason not in AMOUNTS and reason is not RefusalReason.GANG:
             failed += ~mask
-    lacking = _lacking(room, ask)
+    lacking = _relative_shortage(room, ask)
     row = int(np.lexsort((lacking, failed))[0])
     shortages = _shortages(room, ask, row)
     first = list(RefusalReason)[int(reasons[row])] if failed[row] else None
@@ -79,7 +80,7 @@ def _nearest(room: Room, ask: Ask, masks: list[Mask], reasons: NDArray[np.int64]
     return Nearest(node.node_id, node.name, first, shortages)
 
 
-def _lacking(room: Room, ask: Ask) -> NDArray[np.float64]:
+def _relative_shortage(room: Room, ask: Ask) -> NDArray[np.float64]:
     """Return the shortage of each node, summed over resources as parts of the request."""
     free = room.board.free
     lacking = np.zeros(len(free))
@@ -107,7 +108,7 @@ def _usable_millis(room: Room, ask: Ask) -> NDArray[np.int64]:
 def _shortages(room: Room, ask: Ask, row: int) -> tuple[Shortage, ...]:
     view = room.view
     free = room.board.free[row]
-    found = [
+    shortages = [
         Shortage(
             resource_reason(column),
             int(ask.amounts[column]),
@@ -118,70 +119,72 @@ def _shortages(room: Room, ask: Ask, row: int) -> tuple[Shortage, ...]:
         if column != TASKS and free[column] < ask.amounts[column]
     ]
     known = set(view.resources[len(RESOURCES) :])
-    found += [
-        Shortage(RefusalReason.GENERIC, each.quantity, 0, each.kind)
-        for each in ask.spec.task.reservations.generic
-        if each.kind not in known
+    shortages += [
+        Shortage(RefusalReason.GENERIC, generic.quantity, 0, generic.kind)
+        for generic in ask.spec.task.reservations.generic
+        if generic.kind not in known
     ]
     if ask.gpu is not None:
         asked = ask.gpu.count * ask.gpu.millis_per_gpu
         usable = int(_usable_millis(room, ask)[row])
         if usable < asked:
-            found.append(Shortage(RefusalReason.GPU, asked, usable))
-    return tuple(found)
+            shortages.append(Shortage(RefusalReason.GPU, asked, usable))
+    return tuple(shortages)
 
 
-def _change(room: Room, group: TaskGroup, masks: list[Mask], nearest: Nearest, waiting: int) -> str:
+def _suggest_change(
+    room: Room, group: TaskGroup, masks: list[Mask], nearest: Nearest, waiting: int
+) -> str:
     """Return what prevents the nearest node from taking the tasks, and what would change that."""
     node = room.view.nodes[room.view.rows[nearest.node_id]]
     if nearest.reason is None and nearest.shortages:
-        lacks = " and ".join(_shortage(each) for each in nearest.shortages)
-        return f"comes closest: it has {lacks}; {_smaller(room, group, masks, nearest, waiting)}"
+        lacks = " and ".join(_format_shortage(shortage) for shortage in nearest.shortages)
+        return f"comes closest: it has {lacks}; {_reduction(room, group, masks, nearest, waiting)}"
     if nearest.reason is None:
         return "would fit, but the project is placed whole or not at all (x-dray.gang)"
     if nearest.reason is RefusalReason.REPLICAS_PER_NODE:
         have = room.replicas[group.service].get(room.view.rows[node.node_id], 0)
         most, fits = more_per_node(room, group, masks, waiting)
         line = f"deploy.placement.max_replicas_per_node: {most}"
-        return f"comes closest: it runs {have}; {line} would fit{_of(fits, waiting)}"
-    return f"comes closest: {_condition(room, group, node, nearest.reason)}"
+        return f"comes closest: it runs {have}; {line} would fit{_format_fit_count(fits, waiting)}"
+    return f"comes closest: {_describe_failed_condition(room, group, node, nearest.reason)}"
 
 
-def _smaller(
+def _reduction(
     room: Room, group: TaskGroup, masks: list[Mask], nearest: Nearest, waiting: int
 ) -> str:
     """Return the lines of the file with which the waiting tasks, or some of them, would fit."""
-    if not all(each.free for each in nearest.shortages):
-        return f"{_MORE} would fit"
+    if not all(lack.free for lack in nearest.shortages):
+        return f"{_NEEDS_LARGER_NODE} would fit"
     if len(nearest.shortages) > 1:
-        lines = " and ".join(_less(each, each.free) for each in nearest.shortages)
-        return f"{lines} would fit{_of(1, waiting)}"
+        lines = " and ".join(_format_reservation(lack, lack.free) for lack in nearest.shortages)
+        return f"{lines} would fit{_format_fit_count(1, waiting)}"
     [shortage] = nearest.shortages
-    found = shrunk(room, group, masks, shortage, waiting)
-    if not found.amount:
-        return f"{_MORE} would fit"
-    line = _less(shortage, found.amount)
-    if found.others:
-        part = "" if found.fits == waiting else f" {found.fits} of the {waiting} that wait"
-        return f"{line} for each of the {waiting + found.others} replicas would fit{part}"
-    return f"{line} would fit{_of(found.fits, waiting)}"
+    reduced = shrunk(room, group, masks, shortage, waiting)
+    if not reduced.amount:
+        return f"{_NEEDS_LARGER_NODE} would fit"
+    line = _format_reservation(shortage, reduced.amount)
+    if reduced.others:
+        part = "" if reduced.fits == waiting else f" {reduced.fits} of the {waiting} that wait"
+        return f"{line} for each of the {waiting + reduced.others} replicas would fit{part}"
+    return f"{line} would fit{_format_fit_count(reduced.fits, waiting)}"
 
 
-def _of(fits: int, waiting: int) -> str:
+def _format_fit_count(fits: int, waiting: int) -> str:
     """Return how many of the waiting tasks would fit, in words; empty if only one waits."""
     if waiting == 1:
         return ""
     return f" all {waiting}" if fits == waiting else f" {fits} of {waiting}"
 
 
-def _shortage(shortage: Shortage) -> str:
+def _format_shortage(shortage: Shortage) -> str:
     """Return the free and the requested amount, in words."""
     match shortage.reason:
         case RefusalReason.CPU:
             free, asked = format_cpus(shortage.free), format_cpus(shortage.asked)
             return f"{free} of {asked} CPUs free"
         case RefusalReason.MEMORY | RefusalReason.DISK:
-            free, asked = _bytes(shortage.free), format_bytes(shortage.asked)
+            free, asked = _format_size(shortage.free), format_bytes(shortage.asked)
             return f"{free} of {asked} {shortage.reason.value} free"
         case RefusalReason.GPU:
             asked = format_cpus(shortage.asked)
@@ -191,15 +194,15 @@ def _shortage(shortage: Shortage) -> str:
             return f"{shortage.free} of {shortage.asked} {name} free"
 
 
-def _less(shortage: Shortage, amount: int) -> str:
+def _format_reservation(shortage: Shortage, amount: int) -> str:
     """Return the line of the Compose file that requests a smaller amount."""
     match shortage.reason:
         case RefusalReason.CPU:
-            return f'{_RESERVED}.cpus: "{format_cpus(amount)}"'
+            return f'{_RESERVATIONS}.cpus: "{format_cpus(amount)}"'
         case RefusalReason.MEMORY:
-            return f"{_RESERVED}.memory: {_bytes(amount)}"
+            return f"{_RESERVATIONS}.memory: {_format_size(amount)}"
         case RefusalReason.DISK:
-            return f"x-dray.disk: {_bytes(amount)}"
+            return f"x-dray.disk: {_format_size(amount)}"
         case RefusalReason.PIDS:
             return f"deploy.resources.limits.pids: {amount}"
         case RefusalReason.GPU:
@@ -207,19 +210,21 @@ def _less(shortage: Shortage, amount: int) -> str:
                 return f"x-dray.gpu.fraction: {format_cpus(amount)}"
             return f"x-dray.gpu.count: {amount // GPU_MILLIS_WHOLE}"
         case _:
-            return f"{_RESERVED}.generic_resources: {shortage.kind} {amount}"
+            return f"{_RESERVATIONS}.generic_resources: {shortage.kind} {amount}"
 
 
-def _bytes(size_bytes: int) -> str:
+def _format_size(size_bytes: int) -> str:
     """Return a size, rounded down to whole MiB if it has one."""
     return format_bytes(size_bytes // _MIB * _MIB if size_bytes >= _MIB else size_bytes)
 
 
-def _condition(room: Room, group: TaskGroup, node: PlacementNode, reason: RefusalReason) -> str:
+def _describe_failed_condition(
+    room: Room, group: TaskGroup, node: PlacementNode, reason: RefusalReason
+) -> str:
     """Return the condition that the node fails, and what would change it."""
     match reason:
         case RefusalReason.CONSTRAINT:
-            return _constraints(room, group, node)
+            return _describe_failed_constraints(room, group, node)
         case RefusalReason.TAINT:
             taints = ", ".join(f"{t.key}={t.value}" if t.value else t.key for t in node.taints)
             return f"it is tainted; x-dray.tolerations: [{taints}] would tolerate it"
@@ -261,7 +266,7 @@ def _condition(room: Room, group: TaskGroup, node: PlacementNode, reason: Refusa
             )
         case RefusalReason.DEVICE:
             return (
-                f"{_RESERVED}.devices names devices; only count and capabilities: [gpu] are "
+                f"{_RESERVATIONS}.devices names devices; only count and capabilities: [gpu] are "
                 "supported"
             )
         case _:
@@ -282,29 +287,31 @@ def _why_excluded(group: TaskGroup) -> str:
     return "it has a stale copy of the volume; see `dray volume ls` and `dray volume recover`"
 
 
-def _constraints(room: Room, group: TaskGroup, node: PlacementNode) -> str:
+def _describe_failed_constraints(room: Room, group: TaskGroup, node: PlacementNode) -> str:
     """Return the constraints that the node fails, the existing values, and what would help."""
-    told = []
+    reasons = []
     row = room.view.rows[node.node_id]
     for constraint in group.spec.placement.constraints:
-        found = room.view.attributes.codes(constraint.key)
+        column = room.view.attributes.codes(constraint.key)
         sign = "==" if constraint.op is ConstraintOp.EQUAL else "!="
         text = f"{constraint.key} {sign} {constraint.value}"
-        if found is None:
-            told.append(f"{text} uses an attribute that nodes do not have")
+        if column is None:
+            reasons.append(f"{text} uses an attribute that nodes do not have")
             continue
-        codes, numbers = found
-        own = next((value for value, code in numbers.items() if code == codes[row]), None)
-        if meets(constraint)(own):
+        codes, numbers = column
+        node_value = next((value for value, code in numbers.items() if code == codes[row]), None)
+        if meets(constraint)(node_value):
             continue
         values = sorted(value for value in numbers if value is not None)
         names = ", ".join(values[:_VALUES_MAX]) + (" …" if len(values) > _VALUES_MAX else "")
-        change = _holding(node, constraint, own)
-        told.append(f"{text} does not match (nodes have {names or 'no such label'}); {change}")
-    return f"of deploy.placement.constraints, {' and '.join(told)}"
+        change = _suggest_constraint_fix(node, constraint, node_value)
+        reasons.append(f"{text} does not match (nodes have {names or 'no such label'}); {change}")
+    return f"of deploy.placement.constraints, {' and '.join(reasons)}"
 
 
-def _holding(node: PlacementNode, constraint: PlacementConstraint, own: str | None) -> str:
+def _suggest_constraint_fix(
+    node: PlacementNode, constraint: PlacementConstraint, own: str | None
+) -> str:
     """Return the smallest change with which a constraint would hold on the node.
 
     Args:

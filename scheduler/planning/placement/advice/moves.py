@@ -1,4 +1,4 @@
-"""What a move is, which tasks may be moved, and how full nodes are."""
+"""Defines a task move, and the rebalancing helpers for movable tasks and node load."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Plans few moves of running tasks that empty nodes or even them out: `plan_moves`.
+"""Provides `plan_moves`, which plans a few task moves that consolidate or rebalance nodes.
 
-Every move is start-first: the new task starts, then the old one ends. A plan is valid at every
-step: when the moves are made in order, each finds room on its node, with all conditions met, while
-the old task still has its own.
+Every move is start-first: the new task starts, then the old one stops. A plan is valid at every
+step: made in order, each move fits on its target node with all conditions met, while the old task
+still holds its resources.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def plan_moves(
     """
     cluster = replace(
         cluster, lineage=Lineage(), position=0, drift=0
-    )  # keeps the caller's untouched
+    )  # leaves the caller's cache untouched
     if goal is MoveGoal.REBALANCE:
         moves, loads = evened(cluster, budget_moves, stays)
         return MovePlan(moves, (), *loads)

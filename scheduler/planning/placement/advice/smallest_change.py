@@ -1,9 +1,9 @@
-"""Finds the smallest change of a service's requests with which all its waiting tasks find room.
+"""Finds the smallest change to a service's reservations that lets all its pending tasks fit.
 
-A single task fits with the free amount of the nearest node. For several, this searches the largest
-amount with which the nodes together hold all of them. The service's running tasks, of whichever
-revision, would request the smaller amount as well: so their amounts count as free, and they as
-waiting. Only one amount is changed; all other conditions stay.
+A single task fits with the free amount of the nearest node. For several, a binary search finds the
+largest amount with which the nodes together hold them all. The service's running tasks, of any
+revision, would reserve the smaller amount too, so they count as pending and their resources as
+free. Only one resource is changed; all other conditions stay.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ AMOUNTS: Final = frozenset(
         RefusalReason.GENERIC,
     }
 )
-"""Reasons that are about amounts, which a task could reduce."""
+"""Refusal reasons that a smaller reservation could resolve."""
 
-_BYTES: Final = frozenset({RefusalReason.MEMORY, RefusalReason.DISK})
+_BYTE_REASONS: Final = frozenset({RefusalReason.MEMORY, RefusalReason.DISK})
 _MIB: Final = 1024**2
-_FOR_ONE: Final = AMOUNTS | {RefusalReason.GANG}
-_BESIDE_CAP: Final = frozenset({RefusalReason.REPLICAS_PER_NODE, RefusalReason.GANG})
+_IGNORED_FOR_RESERVATION: Final = AMOUNTS | {RefusalReason.GANG}
+_IGNORED_FOR_REPLICA_LIMIT: Final = frozenset({RefusalReason.REPLICAS_PER_NODE, RefusalReason.GANG})
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class Shrunk:
 def shrunk(
     room: Room, group: TaskGroup, masks: list[Mask], shortage: Shortage, waiting: int
 ) -> Shrunk:
-    """Return the largest amount with which all waiting tasks find room, or else at least one.
+    """Return the largest amount with which all pending tasks fit, or else at least one.
 
     Args:
         room: The cluster at the group's turn.
@@ -74,17 +74,17 @@ def shrunk(
     near = nearness(room, group, ask)
     if near is not None and (near.caps or near.needs_seed):
         return Shrunk(shortage.free, 1)  # where one goes decides where the others may go
-    counts = _Holding(room, group, ask, masks, shortage, waiting)
-    amount = _largest(lambda less: counts.fits(less) == waiting, shortage)
+    counts = _FitCounter(room, group, ask, masks, shortage, waiting)
+    amount = _largest_sufficient_amount(lambda less: counts.fits(less) == waiting, shortage)
     if amount:
         return Shrunk(amount, waiting, counts.others)
-    amount = _largest(lambda less: counts.fits(less) > 0, shortage)
+    amount = _largest_sufficient_amount(lambda less: counts.fits(less) > 0, shortage)
     return Shrunk(amount, counts.fits(amount) if amount else 0, counts.others)
 
 
-def _largest(is_enough: Callable[[int], bool], shortage: Shortage) -> int:
+def _largest_sufficient_amount(is_enough: Callable[[int], bool], shortage: Shortage) -> int:
     """Return the largest amount below the requested one that is small enough; 0: none is."""
-    unit = _MIB if shortage.reason in _BYTES and shortage.free >= _MIB else 1
+    unit = _MIB if shortage.reason in _BYTE_REASONS and shortage.free >= _MIB else 1
     if shortage.reason is RefusalReason.GPU and shortage.asked >= GPU_MILLIS_WHOLE:
         unit = GPU_MILLIS_WHOLE
     low, high = 0, -(-shortage.asked // unit)  # the requested amount is too much
@@ -96,7 +96,7 @@ def _largest(is_enough: Callable[[int], bool], shortage: Shortage) -> int:
     return shortage.free if is_exact else low * unit
 
 
-class _Holding:
+class _FitCounter:
     """Counts the tasks that the nodes hold if each requests less of one resource."""
 
     def __init__(
@@ -108,24 +108,26 @@ class _Holding:
         shortage: Shortage,
         waiting: int,
     ) -> None:
-        own, returned = _own(room, group, ask)
-        is_open = np.logical_and.reduce([mask for reason, mask in masks if reason not in _FOR_ONE])
+        own, returned = _replaceable_tasks(room, group, ask)
+        is_open = np.logical_and.reduce(
+            [mask for reason, mask in masks if reason not in _IGNORED_FOR_RESERVATION]
+        )
         rows = np.flatnonzero(is_open | (own > 0))
         self._waiting = waiting
         self.others = int(own.sum())
         free = room.board.free[rows]
         free = np.where(free == UNLIMITED, UNLIMITED, np.maximum(free + returned[rows], 0))
-        most = _room_beside(room, ask, rows, free, shortage, own[rows])
+        most = _fit_by_other_resources(room, ask, rows, free, shortage, own[rows])
         if per_node_max := ask.spec.placement.replicas_per_node_max:
-            have = _have(room, group)[rows] - own[rows]
+            have = _replicas_per_node(room, group)[rows] - own[rows]
             most = np.minimum(most, np.maximum(per_node_max - have, 0))
         most = np.minimum(most, waiting + self.others)
-        self._most = np.where(is_open[rows], most, np.minimum(most, own[rows]))
-        self._holds = _holds(room, ask, rows, free, shortage)
+        self._fit_max = np.where(is_open[rows], most, np.minimum(most, own[rows]))
+        self._fit_by_amount = _fit_by_amount(room, ask, rows, free, shortage)
 
     def fits(self, amount: int) -> int:
         """Return the number of waiting tasks that find room if each task requests this amount."""
-        held = np.minimum(self._holds(amount), self._most)
+        held = np.minimum(self._fit_by_amount(amount), self._fit_max)
         return min(max(int(held.sum()) - self.others, 0), self._waiting)
 
 
@@ -141,26 +143,32 @@ def more_per_node(room: Room, group: TaskGroup, masks: list[Mask], waiting: int)
         waiting: Tasks of the group that find no room.
     """
     ask = room.ask(group)
-    now = ask.spec.placement.replicas_per_node_max
-    is_open = np.logical_and.reduce([mask for reason, mask in masks if reason not in _BESIDE_CAP])
+    current_limit = ask.spec.placement.replicas_per_node_max
+    is_open = np.logical_and.reduce(
+        [mask for reason, mask in masks if reason not in _IGNORED_FOR_REPLICA_LIMIT]
+    )
     rows = np.flatnonzero(is_open)
     free = np.maximum(room.board.free[rows], 0)
     none = np.zeros(len(rows), dtype=np.int64)
-    most = np.minimum(_room_beside(room, ask, rows, free, None, none), waiting)
-    have = _have(room, group)[rows]
+    most = np.minimum(_fit_by_other_resources(room, ask, rows, free, None, none), waiting)
+    have = _replicas_per_node(room, group)[rows]
 
     def fits(per_node_max: int) -> int:
         return min(int(np.clip(per_node_max - have, 0, most).sum()), waiting)
 
     near = nearness(room, group, ask)
     if near is not None and (near.caps or near.needs_seed):
-        return now + 1, 1  # where one goes decides where the others may go
-    enough = (each for each in range(now + 1, now + waiting + 1) if fits(each) == waiting)
-    found = next(enough, now + 1)
-    return found, max(1, fits(found))
+        return current_limit + 1, 1  # where one goes decides where the others may go
+    enough = (
+        limit
+        for limit in range(current_limit + 1, current_limit + waiting + 1)
+        if fits(limit) == waiting
+    )
+    new_limit = next(enough, current_limit + 1)
+    return new_limit, max(1, fits(new_limit))
 
 
-def _have(room: Room, group: TaskGroup) -> NDArray[np.int64]:
+def _replicas_per_node(room: Room, group: TaskGroup) -> NDArray[np.int64]:
     """Return the number of the service's tasks on each node: int64[n_nodes]."""
     have = np.zeros(len(room.view.nodes), dtype=np.int64)
     for row, count in room.replicas[group.service].items():
@@ -168,7 +176,7 @@ def _have(room: Room, group: TaskGroup) -> NDArray[np.int64]:
     return have
 
 
-def _room_beside(
+def _fit_by_other_resources(
     room: Room,
     ask: Ask,
     rows: NDArray[np.intp],
@@ -188,18 +196,20 @@ def _room_beside(
     """
     most = np.full(len(rows), UNLIMITED, dtype=np.int64)
     for column in ask.columns:
-        if shortage is None or not _is_of(room, column, shortage):
+        if shortage is None or not _is_shortage_column(room, column, shortage):
             most = np.minimum(most, free[:, column] // ask.amounts[column])
     if ask.ports:
         ports = port_room(room, ask)[rows]
         most = np.minimum(most, np.where(ports < UNLIMITED - own, ports + own, ports))
     if ask.gpu is not None and (shortage is None or shortage.reason is not RefusalReason.GPU):
         millis = ask.gpu.count * ask.gpu.millis_per_gpu
-        most = np.minimum(most, _gpus_hold(room, ask, rows)(millis))
+        most = np.minimum(most, _fit_by_gpus(room, ask, rows)(millis))
     return most
 
 
-def _own(room: Room, group: TaskGroup, ask: Ask) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
+def _replaceable_tasks(
+    room: Room, group: TaskGroup, ask: Ask
+) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     """Return the service's tasks on each node that can be counted as waiting, and their amounts.
 
     As int64[n_nodes] and int64[n_nodes, n_resources]. Running tasks are left out if a new task
@@ -212,7 +222,9 @@ def _own(room: Room, group: TaskGroup, ask: Ask) -> tuple[NDArray[np.int64], NDA
         return own, returned
     stays = group.spec.update.order is UpdateOrder.START_FIRST
     for row, count in room.replicas[group.service].items():
-        run = [each for each in room.view.nodes[row].running if each.service == group.service]
+        run = [
+            running for running in room.view.nodes[row].running if running.service == group.service
+        ]
         placed = max(count - sum(share.count for share in run), 0)
         own[row], returned[row] = placed, placed * ask.amounts
         for share in () if stays else run:
@@ -222,7 +234,7 @@ def _own(room: Room, group: TaskGroup, ask: Ask) -> tuple[NDArray[np.int64], NDA
     return own, returned
 
 
-def _holds(
+def _fit_by_amount(
     room: Room,
     ask: Ask,
     rows: NDArray[np.intp],
@@ -231,12 +243,14 @@ def _holds(
 ) -> Callable[[int], NDArray[np.int64]]:
     """Return a function from an amount to the number of tasks that each row holds with it."""
     if shortage.reason is RefusalReason.GPU:
-        return _gpus_hold(room, ask, rows)
-    [column] = (each for each in ask.columns if _is_of(room, each, shortage))
+        return _fit_by_gpus(room, ask, rows)
+    [column] = (index for index in ask.columns if _is_shortage_column(room, index, shortage))
     return lambda amount: np.asarray(free[:, column] // amount, dtype=np.int64)
 
 
-def _gpus_hold(room: Room, ask: Ask, rows: NDArray[np.intp]) -> Callable[[int], NDArray[np.int64]]:
+def _fit_by_gpus(
+    room: Room, ask: Ask, rows: NDArray[np.intp]
+) -> Callable[[int], NDArray[np.int64]]:
     """Return a function from thousandths of GPUs to the number of tasks that each row holds."""
     assert ask.gpu is not None
     devices = np.maximum(room.board.usable_devices(ask, rows), 0)
@@ -246,7 +260,7 @@ def _gpus_hold(room: Room, ask: Ask, rows: NDArray[np.intp]) -> Callable[[int], 
     return lambda amount: np.asarray(whole // amount, dtype=np.int64)
 
 
-def _is_of(room: Room, column: int, shortage: Shortage) -> bool:
+def _is_shortage_column(room: Room, column: int, shortage: Shortage) -> bool:
     """Return whether a column is the resource of a shortage."""
     kind = room.view.resources[column] if column >= len(RESOURCES) else ""
     return (resource_reason(column), kind) == (shortage.reason, shortage.kind)

@@ -1,6 +1,6 @@
-"""numpy, imported when one of its names is first used.
+"""Imports numpy lazily, when one of its names is first used.
 
-It takes 15 MB, and only the leader plans.
+It takes 15 MB, and only the leader needs it.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 __all__ = ["NDArray", "load", "np"]
 
 
-class _Late:
-    """Stands for numpy, whose names it has once they were used."""
+class _LazyNumpy:
+    """A proxy for numpy that caches each attribute on first use."""
 
     def __getattr__(self, name: str) -> object:
         value: object = getattr(importlib.import_module("numpy"), name)
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     import numpy as np
     from numpy.typing import NDArray
 else:
-    np = _Late()
+    np = _LazyNumpy()
     NDArray = None  # for annotations alone
 
 

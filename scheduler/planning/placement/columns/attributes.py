@@ -1,4 +1,4 @@
-"""The attributes of nodes as columns: names, labels, taints, platforms and prices."""
+"""Encodes node attributes (names, labels, taints, platforms, prices) as cached numpy columns."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dray.scheduler.planning.placement.node import PlacementNode
 __all__ = ["Attributes"]
 
 MASKS_MAX: Final = 256
-"""Computed conditions that are kept."""
+"""The maximum number of cached condition masks."""
 
 
 class Attributes:
@@ -36,42 +36,44 @@ class Attributes:
 
         None if there is no such attribute. A node without the label has the value None.
         """
-        found = self._codes.get(key)
-        if found is not None:
-            return found
+        column = self._codes.get(key)
+        if column is not None:
+            return column
         read = attribute_reader(key)
         if read is None:
             return None
         numbers: dict[str | None, int] = {}
         codes = [numbers.setdefault(read(node), len(numbers)) for node in self.nodes]
-        found = (np.array(codes, dtype=np.intp), numbers)
-        self._codes[key] = found
-        return found
+        column = (np.array(codes, dtype=np.intp), numbers)
+        self._codes[key] = column
+        return column
 
     def mask(self, key: Hashable, test: Callable[[PlacementNode], bool]) -> NDArray[np.bool_]:
         """Return the result of a test for each node, bool[n_nodes], computed once for each key."""
-        found: NDArray[np.bool_] | None = self.masks.get(key)
-        if found is None:
-            found = np.array([test(node) for node in self.nodes], dtype=np.bool_)
-            self.keep(key, found)
-        return found
+        mask: NDArray[np.bool_] | None = self.masks.get(key)
+        if mask is None:
+            mask = np.array([test(node) for node in self.nodes], dtype=np.bool_)
+            self.keep(key, mask)
+        return mask
 
     def keep(self, key: Hashable, value: object) -> None:
-        """Keep a value that depends on the attributes alone; the oldest are dropped for it."""
-        self.masks = _bounded({**self.masks, key: value}, MASKS_MAX)
+        """Cache a value that depends only on the attributes, evicting the oldest entries."""
+        self.masks = _keep_newest({**self.masks, key: value}, MASKS_MAX)
 
     def prices(self, label: str) -> NDArray[np.float64]:
         """Return each node's price: float64[n_nodes].
 
         A node without a valid price counts as the most expensive one; without any, all cost 1.
         """
-        found = self._prices.get(label)
-        if found is None:
-            told = [_price(node, label) for node in self.nodes]
-            most = max((price for price in told if price is not None), default=1.0)
-            found = np.array([most if price is None else price for price in told], dtype=np.float64)
-            self._prices[label] = found
-        return found
+        prices = self._prices.get(label)
+        if prices is None:
+            parsed = [_parse_price(node, label) for node in self.nodes]
+            price_max = max((price for price in parsed if price is not None), default=1.0)
+            prices = np.array(
+                [price_max if price is None else price for price in parsed], dtype=np.float64
+            )
+            self._prices[label] = prices
+        return prices
 
     def price_ranks(self, label: str) -> NDArray[np.int64]:
         """Return the rank of each node's price, from 0 for the cheapest: int64[n_nodes]."""
@@ -79,7 +81,7 @@ class Attributes:
         return np.asarray(ranks, dtype=np.int64)
 
 
-def _price(node: PlacementNode, label: str) -> float | None:
+def _parse_price(node: PlacementNode, label: str) -> float | None:
     text = next((value for name, value in node.labels if name == label), "")
     try:
         price = float(text)
@@ -88,7 +90,7 @@ def _price(node: PlacementNode, label: str) -> float | None:
     return price if 0 <= price < float("inf") else None
 
 
-def _bounded(values: dict[Hashable, Any], most: int) -> dict[Hashable, Any]:
-    """Return the newest values. Mappings are replaced and never changed: others may read them."""
-    beyond = len(values) - most
-    return dict(islice(values.items(), beyond, None)) if beyond > 0 else values
+def _keep_newest(values: dict[Hashable, Any], most: int) -> dict[Hashable, Any]:
+    """Return the newest entries. Mappings are replaced, never mutated: other threads read them."""
+    excess = len(values) - most
+    return dict(islice(values.items(), excess, None)) if excess > 0 else values

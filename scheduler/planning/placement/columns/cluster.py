@@ -1,4 +1,4 @@
-"""The cluster as placement sees it: columns of integers, with one row per node."""
+"""Builds and incrementally updates `ClusterView`: node resources as numpy columns for placement."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ __all__ = [
     "taken_from",
 ]
 
-UNLIMITED: Final = 2**63 - 1  # of a signed number of 64 bits
+UNLIMITED: Final = 2**63 - 1  # the largest signed 64-bit integer
 """Free amount of a resource that the node is not limited in; it never decreases."""
 
 _FREE_MIN: Final = -(2**62)  # larger deficits are clipped; real ones are far smaller
@@ -57,30 +57,30 @@ NodeCounts: TypeAlias = Mapping[NodeId, int]
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ClusterView:
-    """The cluster at one moment. Immutable; `folded` returns the next one.
+    """An immutable view of the cluster; `folded` returns an updated one.
 
     Attributes:
-        nodes: The nodes, by node id; row i of every column is `nodes[i]`.
-        rules: The operator's rules.
+        nodes: The nodes, sorted by id; row i of every column is `nodes[i]`.
+        rules: The operator's placement rules.
         rows: Row of each node.
         resources: Names of the resource columns: `RESOURCES`, then generic ones.
-        capacity: int64[n_nodes, n_resources], in the units of `RESOURCES`, or pieces.
+        capacity: int64[n_nodes, n_resources], in the units of `RESOURCES`, or counts.
         free: int64[n_nodes, n_resources]; negative when a node shrank below what it runs,
             `UNLIMITED` where the node is not limited.
         gpu_free: int64[n_nodes, n_devices], thousandths; -1 where the node has no such device.
         gpu_model: int64[n_nodes, n_devices], index into `models`; 0 where there is no device.
-        models: Models of GPUs, sorted.
+        models: GPU models, sorted.
         accepts_new: bool[n_nodes].
-        replicas: Tasks of each service, by node; what has none is absent.
+        replicas: Task counts of each service by node; zero counts are absent.
         services: The specifications of running services, as far as known.
         repellers: Those of them with a required anti-affinity.
-        ports: Tasks that take each port of a node, by node.
+        ports: Task counts of each host port, by node.
         kinds: Number of running tasks of each kind.
         tasks: Number of all running tasks.
-        attributes: What constraints and taints are about, as columns.
-        lineage: Columns computed for this view and for those that it was folded from.
-        position: The position of this view in the lineage.
-        drift: Tasks that came or went since the lineage began.
+        attributes: The node attributes that constraints and taints test, as columns.
+        lineage: The cache shared with the views that this one was derived from.
+        position: The index of this view in that cache's sequence of views.
+        drift: Tasks added or removed since the cache was created.
     """
 
     nodes: NodeRows
@@ -130,12 +130,12 @@ def cluster_view(
     ordered = tuple(sorted(nodes, key=lambda node: node.node_id))
     rows = {node.node_id: row for row, node in enumerate(ordered)}
     assert len(rows) == len(ordered), "a node is there twice"
-    generic = sorted({each.kind for node in ordered for each in node.capacity.generic})
+    generic = sorted({resource.kind for node in ordered for resource in node.capacity.generic})
     resources = (*RESOURCES, *generic)
     models = tuple(sorted({gpu.model for node in ordered for gpu in node.capacity.gpus}))
     n_devices = max((len(node.capacity.gpus) for node in ordered), default=0)
     columns = _Columns(ordered, rules, resources, models, n_devices)
-    tally = _Tally({}, {}, {}, {}, {}, 0)
+    tally = _Totals({}, {}, {}, {}, {}, 0)
     for node in ordered:
         tally.count(node.node_id, node.running, 1)
     held = NodeRows(ordered)
@@ -173,20 +173,24 @@ def folded(
         changed: Changed and new nodes, each once.
         removed: Removed nodes.
     """
-    now = {node.node_id: node for node in changed}
-    left = set(removed)
-    if left or not now.keys() <= view.rows.keys() or not _have_columns(view, now.values()):
-        kept = {node.node_id: node for node in view.nodes if node.node_id not in left}
-        return cluster_view(list({**kept, **now}.values()), view.rules)
-    change = _exchange(view, now)
+    updated = {node.node_id: node for node in changed}
+    removed_ids = set(removed)
+    if (
+        removed_ids
+        or not updated.keys() <= view.rows.keys()
+        or not _has_columns_for(view, updated.values())
+    ):
+        kept = {node.node_id: node for node in view.nodes if node.node_id not in removed_ids}
+        return cluster_view(list({**kept, **updated}.values()), view.rules)
+    change = _compute_delta(view, updated)
     lineage, position = Lineage(), 0
     drift = view.drift + change.turnover
     if change.same_attributes:
         lineage, position = view.lineage.grown(view.position, change.rows, drift, view.tasks)
     accepts_new = view.accepts_new.copy()
     accepts_new[change.rows] = [change.nodes[row].accepts_new for row in change.rows]
-    made = [change.nodes[row] for row in change.anew]
-    capacity, free, gpu_free, gpu_model = _with_rows(view, change.free, made)
+    recomputed = [change.nodes[row] for row in change.anew]
+    capacity, free, gpu_free, gpu_model = _recompute_rows(view, change.free, recomputed)
     tally = change.tally
     return ClusterView(
         change.nodes,
@@ -213,7 +217,7 @@ def folded(
 
 
 @dataclass(frozen=True, slots=True)
-class _Change:
+class _ViewDelta:
     """The difference between two views with the same nodes and columns.
 
     Attributes:
@@ -230,16 +234,16 @@ class _Change:
     nodes: NodeRows
     free: NDArray[np.int64]
     anew: tuple[int, ...]
-    tally: _Tally
+    tally: _Totals
     turnover: int
     same_attributes: bool
 
 
-def _exchange(view: ClusterView, now: Mapping[NodeId, PlacementNode]) -> _Change:
+def _compute_delta(view: ClusterView, updated: Mapping[NodeId, PlacementNode]) -> _ViewDelta:
     """Return the difference that changed nodes make to a view."""
-    changed = {view.rows[node_id]: node for node_id, node in now.items()}
+    changed = {view.rows[node_id]: node for node_id, node in updated.items()}
     rows = sorted(changed)
-    tally = _Tally(
+    tally = _Totals(
         dict(view.replicas),
         dict(view.services),
         dict(view.repellers),
@@ -254,15 +258,15 @@ def _exchange(view: ClusterView, now: Mapping[NodeId, PlacementNode]) -> _Change
     for row in rows:
         old, new = view.nodes[row], changed[row]
         same_attributes &= _attributes(old) == _attributes(new)
-        gone, come = _difference(old.running, new.running)
-        turnover += tally.replace(new.node_id, gone, come)
+        removed, added = _diff_shares(old.running, new.running)
+        turnover += tally.replace(new.node_id, removed, added)
         is_same = old.capacity == new.capacity and old.labels == new.labels
-        amounts = _shifted(free[row].tolist(), gone, come, view.resources)
+        amounts = _adjust_free(free[row].tolist(), removed, added, view.resources)
         if is_same and amounts is not None and not new.capacity.gpus:
             free[row] = amounts
         else:
             anew.append(row)
-    return _Change(
+    return _ViewDelta(
         np.array(rows, dtype=np.intp),
         view.nodes.replaced(changed),
         free,
@@ -273,12 +277,12 @@ def _exchange(view: ClusterView, now: Mapping[NodeId, PlacementNode]) -> _Change
     )
 
 
-def _difference(
+def _diff_shares(
     old: Sequence[RunningShare], new: Sequence[RunningShare]
 ) -> tuple[list[RunningShare], list[RunningShare]]:
-    """Return the shares that are gone, and those that came."""
-    gone, come = _unmatched(old, new, id)  # most are identical objects
-    return _unmatched(gone, come, _mark) if gone and come else (gone, come)
+    """Return the removed shares and the added ones."""
+    removed, added = _unmatched(old, new, id)  # most are identical objects
+    return _unmatched(removed, added, _share_key) if removed and added else (removed, added)
 
 
 def _unmatched(
@@ -287,32 +291,32 @@ def _unmatched(
     key: Callable[[RunningShare], Hashable],
 ) -> tuple[list[RunningShare], list[RunningShare]]:
     """Return the shares that are only in the old list, and only in the new one, by a key."""
-    left: dict[Hashable, list[RunningShare]] = {}
+    unmatched: dict[Hashable, list[RunningShare]] = {}
     for share in old:
-        left.setdefault(key(share), []).append(share)
-    come = []
+        unmatched.setdefault(key(share), []).append(share)
+    added = []
     for share in new:
-        same = left.get(key(share))
+        same = unmatched.get(key(share))
         if same:
             same.pop()
         else:
-            come.append(share)
-    return [share for each in left.values() for share in each], come
+            added.append(share)
+    return [share for shares in unmatched.values() for share in shares], added
 
 
-def _mark(share: RunningShare) -> Hashable:
+def _share_key(share: RunningShare) -> Hashable:
     """Return a share's key; specifications are compared by identity, since they are shared."""
     return (share.service, share.count, id(share.reservations), id(share.spec), share.gpu_ids)
 
 
-def _shifted(
+def _adjust_free(
     free: list[int],
-    gone: Sequence[RunningShare],
-    come: Sequence[RunningShare],
+    removed: Sequence[RunningShare],
+    added: Sequence[RunningShare],
     resources: tuple[str, ...],
 ) -> list[int] | None:
     """Return the free amounts with other tasks; None if they were or would be clipped."""
-    for sign, shares in ((1, gone), (-1, come)):
+    for sign, shares in ((1, removed), (-1, added)):
         for share in shares:
             amounts = kind_row(kind_of(share.reservations), resources)
             free = [
@@ -327,7 +331,7 @@ def _shifted(
 # ---- columns -------------------------------------------------------------------------------------
 
 
-def _with_rows(
+def _recompute_rows(
     view: ClusterView, free: NDArray[np.int64], nodes: list[PlacementNode]
 ) -> tuple[NDArray[np.int64], NDArray[np.int64], NDArray[np.int64], NDArray[np.int64]]:
     """Return capacity, free, gpu_free and gpu_model with the rows of some nodes computed again.
@@ -343,14 +347,14 @@ def _with_rows(
     rows = np.array([view.rows[node.node_id] for node in nodes], dtype=np.intp)
     free[rows] = columns.free
     return (
-        _replaced(view.capacity, rows, columns.capacity),
+        _with_replaced_rows(view.capacity, rows, columns.capacity),
         free,
-        _replaced(view.gpu_free, rows, columns.gpu_free),
-        _replaced(view.gpu_model, rows, columns.gpu_model),
+        _with_replaced_rows(view.gpu_free, rows, columns.gpu_free),
+        _with_replaced_rows(view.gpu_model, rows, columns.gpu_model),
     )
 
 
-def _replaced(
+def _with_replaced_rows(
     column: NDArray[_Dtype], rows: NDArray[np.intp], values: NDArray[_Dtype]
 ) -> NDArray[_Dtype]:
     copied = column.copy(order="K")
@@ -372,10 +376,10 @@ def _attributes(node: PlacementNode) -> tuple[object, ...]:
     )
 
 
-def _have_columns(view: ClusterView, nodes: Iterable[PlacementNode]) -> bool:
+def _has_columns_for(view: ClusterView, nodes: Iterable[PlacementNode]) -> bool:
     """Return whether the view has columns for all hardware of these nodes."""
     for node in nodes:
-        if not {each.kind for each in node.capacity.generic} <= set(view.resources):
+        if not {resource.kind for resource in node.capacity.generic} <= set(view.resources):
             return False
         if not {gpu.model for gpu in node.capacity.gpus} <= set(view.models):
             return False
@@ -395,21 +399,21 @@ class _Columns:
         models: tuple[str, ...],
         n_devices: int,
     ) -> None:
-        classes = {each.name: each for each in rules.classes}
+        classes = {node_class.name: node_class for node_class in rules.classes}
         capacity = np.array(
             [_capacity_row(node, rules.class_label, classes, resources) for node in nodes],
             dtype=np.int64,
         ).reshape(len(nodes), len(resources))
         self.capacity = np.asfortranarray(capacity)
-        self.free = np.asfortranarray(_free(nodes, capacity, resources))
+        self.free = np.asfortranarray(_free_amounts(nodes, capacity, resources))
         codes = {model: code for code, model in enumerate(models)}
         self.gpu_model = np.zeros((len(nodes), n_devices), dtype=np.int64)
         self.gpu_free = np.full((len(nodes), n_devices), -1, dtype=np.int64)
         for row, node in enumerate(nodes):
             if node.capacity.gpus:
-                found = [codes[gpu.model] for gpu in node.capacity.gpus]
-                self.gpu_model[row, : len(found)] = found
-                self.gpu_free[row, : len(found)] = _free_devices(node)
+                model_codes = [codes[gpu.model] for gpu in node.capacity.gpus]
+                self.gpu_model[row, : len(model_codes)] = model_codes
+                self.gpu_free[row, : len(model_codes)] = _free_devices(node)
 
 
 def _capacity_row(
@@ -422,55 +426,55 @@ def _capacity_row(
     capacity = node.capacity
     limited_max = UNLIMITED - 1
     name = next((value for key, value in node.labels if key == class_label), "")
-    used_as = classes.get(name, NodeClass()) if classes else NodeClass()
-    reserve = used_as.reserve
-    generic = {each.kind: each.quantity for each in capacity.generic}
-    cpu = max(capacity.cpu_millis - reserve.cpu_millis, 0) * used_as.cpu_percent // _PERCENT
-    memory = max(capacity.memory_bytes - reserve.memory_bytes, 0) * used_as.memory_percent
+    node_class = classes.get(name, NodeClass()) if classes else NodeClass()
+    reserve = node_class.reserve
+    generic = {resource.kind: resource.quantity for resource in capacity.generic}
+    cpu = max(capacity.cpu_millis - reserve.cpu_millis, 0) * node_class.cpu_percent // _PERCENT
+    memory = max(capacity.memory_bytes - reserve.memory_bytes, 0) * node_class.memory_percent
     return [
         min(cpu, limited_max),
         min(memory // _PERCENT, limited_max),
-        _limited(capacity.disk_bytes, reserve.disk_bytes),
-        _limited(capacity.pids, reserve.pids),
+        _capacity_after_reserve(capacity.disk_bytes, reserve.disk_bytes),
+        _capacity_after_reserve(capacity.pids, reserve.pids),
         capacity.tasks_max,
         *(min(generic.get(kind, 0), limited_max) for kind in resources[len(RESOURCES) :]),
     ]
 
 
-def _limited(reported: int, reserve: int) -> int:
+def _capacity_after_reserve(reported: int, reserve: int) -> int:
     """Return an amount without the reserve; an amount that is not reported is not limited."""
     return min(max(reported - reserve, 0), UNLIMITED - 1) if reported else UNLIMITED
 
 
-def _free(
+def _free_amounts(
     nodes: Sequence[PlacementNode], capacity: NDArray[np.int64], resources: tuple[str, ...]
 ) -> NDArray[np.int64]:
     """Return the free amounts, int64[n_nodes, n_resources], clipped to 64 bits."""
     numbers: dict[int, int] = {}  # by identity: services share their reservations
-    asked: list[list[int]] = []
-    at: list[tuple[int, int, int]] = []
+    demands: list[list[int]] = []
+    entries: list[tuple[int, int, int]] = []
     for row, node in enumerate(nodes):
         for share in node.running:
             number = numbers.get(id(share.reservations))
             if number is None:
-                number = numbers[id(share.reservations)] = len(asked)
-                asked.append(kind_row(kind_of(share.reservations), resources))
-            at.append((row, number, share.count))
-    if not at:
+                number = numbers[id(share.reservations)] = len(demands)
+                demands.append(kind_row(kind_of(share.reservations), resources))
+            entries.append((row, number, share.count))
+    if not entries:
         return capacity.copy()
-    total = sum(count for _, _, count in at)
-    if max(map(max, asked)) * total < -_FREE_MIN:
-        rows, kinds, counts = np.array(at, dtype=np.int64).T
+    total = sum(count for _, _, count in entries)
+    if max(map(max, demands)) * total < -_FREE_MIN:
+        rows, kinds, counts = np.array(entries, dtype=np.int64).T
         used = np.zeros_like(capacity)
-        np.add.at(used, rows, np.array(asked, dtype=np.int64)[kinds] * counts[:, None])
+        np.add.at(used, rows, np.array(demands, dtype=np.int64)[kinds] * counts[:, None])
         return taken_from(capacity, used)
-    left: list[list[int]] = capacity.tolist()
-    for row, number, count in at:
-        left[row] = [
+    remaining: list[list[int]] = capacity.tolist()
+    for row, number, count in entries:
+        remaining[row] = [
             have if have == UNLIMITED else have - amount * count
-            for have, amount in zip(left[row], asked[number], strict=True)
+            for have, amount in zip(remaining[row], demands[number], strict=True)
         ]
-    return np.array([[max(have, _FREE_MIN) for have in row] for row in left], dtype=np.int64)
+    return np.array([[max(have, _FREE_MIN) for have in row] for row in remaining], dtype=np.int64)
 
 
 def _free_devices(node: PlacementNode) -> list[int]:
@@ -478,26 +482,28 @@ def _free_devices(node: PlacementNode) -> list[int]:
     gpus = node.capacity.gpus
     free = [GPU_MILLIS_WHOLE] * len(gpus)
     number = {gpu.id: index for index, gpu in enumerate(gpus)}
-    untold: list[GpuRequest] = []
+    unassigned: list[GpuRequest] = []
     for share in node.running:
-        asked = share.reservations.gpu
-        if asked is None:
+        request = share.reservations.gpu
+        if request is None:
             continue
         for device_ids in share.gpu_ids:
             for device_id in device_ids:
                 if device_id in number:
-                    free[number[device_id]] -= asked.millis_per_gpu
-        untold += [asked] * (share.count - len(share.gpu_ids))
-    for asked in sorted(untold, key=lambda each: (-each.millis_per_gpu, -each.count)):
-        for _ in range(min(asked.count, len(gpus))):
+                    free[number[device_id]] -= request.millis_per_gpu
+        unassigned += [request] * (share.count - len(share.gpu_ids))
+    for request in sorted(
+        unassigned, key=lambda gpu_request: (-gpu_request.millis_per_gpu, -gpu_request.count)
+    ):
+        for _ in range(min(request.count, len(gpus))):
             fitting = [
                 (have, index)
                 for index, have in enumerate(free)
-                if have >= asked.millis_per_gpu
-                and (not asked.models or gpus[index].model in asked.models)
+                if have >= request.millis_per_gpu
+                and (not request.models or gpus[index].model in request.models)
             ]
             have, index = min(fitting, default=(max(free), free.index(max(free))))
-            free[index] = have - asked.millis_per_gpu
+            free[index] = have - request.millis_per_gpu
     return [max(have, 0) for have in free]
 
 
@@ -505,7 +511,7 @@ def _free_devices(node: PlacementNode) -> list[int]:
 
 
 @dataclass(slots=True)
-class _Tally:
+class _Totals:
     """Sums over nodes that are not columns; mappings shared with other views are copied first."""
 
     replicas: dict[ServiceKey, NodeCounts]
@@ -552,23 +558,23 @@ class _Tally:
                     self._add(self.ports, use, node_id, count)
 
     def _kind(self, reservations: ResourceReservations) -> TaskKind:
-        found = self.known.get(id(reservations))
-        if found is None:
-            found = self.known[id(reservations)] = (kind_of(reservations), reservations)
-        return found[0]
+        cached = self.known.get(id(reservations))
+        if cached is None:
+            cached = self.known[id(reservations)] = (kind_of(reservations), reservations)
+        return cached[0]
 
     def _add(self, counts: dict[_Key, NodeCounts], key: _Key, node_id: NodeId, count: int) -> None:
         """Add to one count; zero counts are removed."""
-        mine = counts.get(key)
-        if mine is None or key not in self.owned:
-            mine = counts[key] = dict(mine or {})
+        by_node = counts.get(key)
+        if by_node is None or key not in self.owned:
+            by_node = counts[key] = dict(by_node or {})
             self.owned.add(key)
-        assert isinstance(mine, dict)
-        left = mine.get(node_id, 0) + count
-        if left:
-            mine[node_id] = left
+        assert isinstance(by_node, dict)
+        total = by_node.get(node_id, 0) + count
+        if total:
+            by_node[node_id] = total
         else:
-            del mine[node_id]
-            if not mine:
+            del by_node[node_id]
+            if not by_node:
                 del counts[key]
                 self.owned.discard(key)

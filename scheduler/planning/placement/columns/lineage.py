@@ -1,4 +1,4 @@
-"""Columns computed for a cluster view that are reused for later views."""
+"""Caches placement columns, such as node ranks, across successive cluster views."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 __all__ = ["Kept", "Lineage"]
 
 KEPT_MAX: Final = 256
-"""Kinds of task whose ranks are kept for one cluster: 17 bytes a node each."""
+"""Task kinds whose ranks are cached per cluster; each takes 17 bytes per node."""
 
 ASKS_MAX: Final = 4096
-"""Services whose requests are kept."""
+"""Services whose resource requests are cached."""
 
 CHANGES_MAX: Final = 4096
-"""Views in one lineage."""
+"""Successive views that share one cache."""
 
-_DRIFT_SHARE: Final = 8  # a new mix is computed when one task in this many has changed
+_DRIFT_DIVISOR: Final = 8  # a new mix is computed when one task in this many has changed
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +28,7 @@ class Kept:
     """Columns that were computed for a view.
 
     Attributes:
-        columns: The columns; whoever takes them owns them, and changes them in place.
+        columns: The columns; the caller that takes them owns them, and changes them in place.
         position: The position of the view.
     """
 
@@ -37,7 +37,7 @@ class Kept:
 
 
 class Lineage:
-    """A sequence of views, each folded from the last one, and the columns that they share.
+    """The cache shared by a sequence of views, each derived from the previous one.
 
     Thread-safe: columns are taken out by one thread at a time, in a single step.
 
@@ -52,24 +52,24 @@ class Lineage:
         self.changes: list[NDArray[np.intp]] = []
         self.scoring: Any = None
         self.asks: OrderedDict[Hashable, Any] = OrderedDict()
-        self._kept: OrderedDict[Hashable, Kept] = OrderedDict()
+        self._columns: OrderedDict[Hashable, Kept] = OrderedDict()
 
     def grown(
         self, position: int, rows: NDArray[np.intp], drift: int, tasks: int
     ) -> tuple[Lineage, int]:
-        """Return the lineage and position of the next view after the one at a position.
+        """Record an update to the view at `position`; return the next view's cache and position.
 
-        A new lineage begins when too many tasks have changed for the mix to stay valid, and when
-        the view has a successor already.
+        A new cache starts when too many tasks have changed for the task mix to stay valid, or when
+        the view already has a successor.
         """
         is_newest = position == len(self.changes)
-        if not is_newest or position >= CHANGES_MAX or drift * _DRIFT_SHARE > tasks:
+        if not is_newest or position >= CHANGES_MAX or drift * _DRIFT_DIVISOR > tasks:
             return Lineage(), 0
         self.changes.append(rows)
         return self, position + 1
 
     def take(self, key: Hashable, position: int) -> tuple[Kept, NDArray[np.intp]] | None:
-        """Take columns out for a view; others cannot until they are kept again.
+        """Check out cached columns for a view; others cannot use them until `keep` returns them.
 
         Args:
             key: Their key.
@@ -79,22 +79,22 @@ class Lineage:
             The columns and the rows that may have changed, some more than once; None if there are
             none, or another thread has them.
         """
-        found = self._kept.pop(key, None)
-        if found is None:
+        cached = self._columns.pop(key, None)
+        if cached is None:
             return None
-        first, last = sorted((found.position, position))
+        first, last = sorted((cached.position, position))
         if first == last:
-            return found, np.zeros(0, dtype=np.intp)
-        return found, np.concatenate(self.changes[first:last])
+            return cached, np.zeros(0, dtype=np.intp)
+        return cached, np.concatenate(self.changes[first:last])
 
     def keep(self, key: Hashable, columns: Kept) -> None:
-        """Keep columns; the oldest ones are dropped for them."""
-        self._kept[key] = columns
-        if len(self._kept) > KEPT_MAX:
-            self._kept.popitem(last=False)
+        """Cache columns, evicting the oldest entry if the cache is full."""
+        self._columns[key] = columns
+        if len(self._columns) > KEPT_MAX:
+            self._columns.popitem(last=False)
 
     def keep_ask(self, key: Hashable, ask: object) -> None:
-        """Keep the requests of a service; the oldest ones are dropped for them."""
+        """Cache a service's requests, evicting the oldest entry if the cache is full."""
         self.asks[key] = ask
         if len(self.asks) > ASKS_MAX:
             self.asks.popitem(last=False)

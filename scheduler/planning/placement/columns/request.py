@@ -1,4 +1,4 @@
-"""Translates the requests of a group of tasks into the terms of the cluster's columns."""
+"""Translates a task group's reservations and placement rules into a vectorized request."""
 
 from __future__ import annotations
 
@@ -28,18 +28,18 @@ from dray.scheduler.planning.placement.score import Demand
 __all__ = ["MODELS_MAX", "Ask", "Household", "TaskGroup", "ask_of", "gpu_demand"]
 
 MODELS_MAX: Final = 62
-"""Models of GPUs that the score tells apart; further ones count as the last."""
+"""GPU models that the score distinguishes; further ones count as the last."""
 
 
 @dataclass(frozen=True, slots=True)
 class Household:
-    """Tasks that belong on one node, since their services hang together by local volumes.
+    """A co-location group: tasks that must share a node because they share local volumes.
 
     Attributes:
-        name: Its name; groups with the same one are of the same household.
-        tasks: All its tasks, those that start later included: service, specification, number.
-        home: The node with the data that there is; None: there is none yet, so any node with room
-            for all will do.
+        name: Identifies the co-location group.
+        tasks: All its tasks, including those that start later: service, specification, count.
+        home: The node that has the data; None: there is no data yet, so any node that fits all
+            tasks will do.
         among: The only possible nodes, or None.
     """
 
@@ -126,7 +126,7 @@ def ask_of(view: ClusterView, spec: ServiceSpec, project_policy: PackingPolicy) 
     if policy is PackingPolicy.INHERIT:
         policy = PackingPolicy.BINPACK
     image_platform = spec.task.container.image.platform
-    refused = _refused(view, spec)
+    refused = _unsatisfiable_reasons(view, spec)
     fixed = (
         spec.placement.constraints,
         spec.placement.platforms,
@@ -147,7 +147,7 @@ def ask_of(view: ClusterView, spec: ServiceSpec, project_policy: PackingPolicy) 
         np.array([model in models for model in view.models], dtype=np.bool_) if models else None,
         policy,
         tuple(host_ports(spec)),
-        _rules(spec),
+        _affinity_rules(spec),
         refused,
         fixed,
         (fixed, kind_of(reservations), policy),
@@ -171,28 +171,30 @@ def gpu_demand(
     return Demand(amounts, gpu.count, gpu.millis_per_gpu, bits)
 
 
-def _rules(spec: ServiceSpec) -> tuple[Affinity, ...]:
+def _affinity_rules(spec: ServiceSpec) -> tuple[Affinity, ...]:
     """Return the service's affinities; one that shares another's namespace must run beside it."""
-    lenders = (Affinity(AffinityTarget.SERVICE, each, required=True) for each in spec.task.lenders)
+    lenders = (
+        Affinity(AffinityTarget.SERVICE, service, required=True) for service in spec.task.lenders
+    )
     return (*spec.dray.affinities, *lenders)
 
 
-def _refused(view: ClusterView, spec: ServiceSpec) -> tuple[RefusalReason, ...]:
+def _unsatisfiable_reasons(view: ClusterView, spec: ServiceSpec) -> tuple[RefusalReason, ...]:
     """Return the reasons for requests that no node of this cluster can meet.
 
     They are refused everywhere, never ignored.
     """
     reservations = spec.task.reservations
     preferences = spec.placement.spread_over
-    generic = {each.kind for each in reservations.generic}
+    generic = {resource.kind for resource in reservations.generic}
     gpu = reservations.gpu
-    asked = {
+    applies = {
         RefusalReason.PREFERENCE: any(attribute_reader(key) is None for key in preferences),
         RefusalReason.DEVICE: any(
-            each.device_ids or "gpu" not in each.capabilities for each in reservations.devices
+            device.device_ids or "gpu" not in device.capabilities for device in reservations.devices
         ),
         RefusalReason.AFFINITY: spec.task.network_mode is NetworkMode.CONTAINER,
         RefusalReason.GPU: gpu is not None and not 1 <= gpu.millis_per_gpu <= GPU_MILLIS_WHOLE,
         RefusalReason.GENERIC: not generic <= set(view.resources),
     }
-    return tuple(reason for reason, is_asked in asked.items() if is_asked)
+    return tuple(reason for reason, is_refused in applies.items() if is_refused)

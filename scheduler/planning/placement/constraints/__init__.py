@@ -1,1 +1,1 @@
-"""Which nodes may take a task, and why the others may not."""
+"""Filters nodes for a task by placement constraints, and gives the reason for each refusal."""

@@ -1,4 +1,4 @@
-"""Conditions and preferences that depend on where other tasks are: affinities and host ports."""
+"""Evaluates the placement rules that depend on other tasks: affinities and host port conflicts."""
 
 from __future__ import annotations
 
@@ -61,18 +61,18 @@ def nearness(room: Room, group: TaskGroup, ask: Ask) -> Nearness | None:
     """Return the effect of affinities on a group; None: there are none."""
     if not ask.rules and not room.repellers:
         return None
-    found = _Rules(room, group)
+    evaluator = _AffinityEvaluator(room, group)
     for rule in ask.rules:
-        found.apply(rule)
+        evaluator.apply(rule)
     for service, spec in room.repellers.items():
         if service != group.service:
-            found.keep_away(service, spec)
+            evaluator.keep_away(service, spec)
     return Nearness(
-        found.allowed,
-        found.cost if found.has_cost else None,
-        tuple(found.caps),
-        tuple(found.spreads),
-        found.needs_seed,
+        evaluator.allowed,
+        evaluator.cost if evaluator.has_cost else None,
+        tuple(evaluator.caps),
+        tuple(evaluator.spreads),
+        evaluator.needs_seed,
     )
 
 
@@ -86,14 +86,14 @@ def domains(room: Room, topology: str) -> NDArray[np.intp]:
     if not topology:
         return np.arange(len(room.view.nodes))
     key = topology if topology.startswith("node.") else NODE_LABELS + topology
-    found = room.view.attributes.codes(key)
-    if found is None:
+    column = room.view.attributes.codes(key)
+    if column is None:
         return np.full(len(room.view.nodes), -1)
-    codes, numbers = found
+    codes, numbers = column
     return np.where(codes == numbers.get(None, -1), -1, codes)
 
 
-class _Rules:
+class _AffinityEvaluator:
     """Combines the affinities about one group."""
 
     def __init__(self, room: Room, group: TaskGroup) -> None:
@@ -110,9 +110,9 @@ class _Rules:
     def apply(self, rule: Affinity) -> None:
         """Apply one affinity of the group."""
         if rule.target is AffinityTarget.NODE_LABEL:
-            found = self._room.view.attributes.codes(NODE_LABELS + rule.key)
-            assert found is not None
-            codes, numbers = found
+            column = self._room.view.attributes.codes(NODE_LABELS + rule.key)
+            assert column is not None
+            codes, numbers = column
             self._add(rule, codes == numbers.get(rule.value, -1))
             return
         targets = set(self._targets(rule))
@@ -124,8 +124,12 @@ class _Rules:
             else:
                 self.spreads.append(np.where(codes < 0, codes.max(initial=0) + 1, codes))
             targets.discard(self._group.service)
-        near = self._near(targets, rule.topology)
-        if is_self and not rule.anti and not any(self._room.replicas[each] for each in targets):
+        near = self._nodes_near(targets, rule.topology)
+        if (
+            is_self
+            and not rule.anti
+            and not any(self._room.replicas[service] for service in targets)
+        ):
             self.needs_seed = True
             return
         self._add(rule, near)
@@ -133,8 +137,8 @@ class _Rules:
     def keep_away(self, service: ServiceKey, spec: ServiceSpec) -> None:
         """Apply the anti-affinities that another service requires against the group's."""
         for rule in spec.dray.affinities:
-            if rule.anti and rule.required and _is_about(rule, service, self._group):
-                self.allowed &= ~self._near({service}, rule.topology)
+            if rule.anti and rule.required and _targets_group(rule, service, self._group):
+                self.allowed &= ~self._nodes_near({service}, rule.topology)
 
     def _targets(self, rule: Affinity) -> Iterable[ServiceKey]:
         """Return the services that an affinity is about."""
@@ -145,7 +149,7 @@ class _Rules:
         label = (rule.key, rule.value)
         return [service for service, spec in specs.items() if label in spec.labels]
 
-    def _near(self, services: Iterable[ServiceKey], topology: str) -> NDArray[np.bool_]:
+    def _nodes_near(self, services: Iterable[ServiceKey], topology: str) -> NDArray[np.bool_]:
         """Return the nodes in a domain with a task of these services: bool[n_nodes]."""
         rows = [row for service in services for row in self._room.replicas[service]]
         codes = domains(self._room, topology)
@@ -165,12 +169,12 @@ class _Rules:
 def is_kept_from(group: TaskGroup, other: TaskGroup) -> bool:
     """Return whether a service must never share a node with another one."""
     return group.service != other.service and any(
-        rule.anti and rule.required and _is_about(rule, group.service, other)
+        rule.anti and rule.required and _targets_group(rule, group.service, other)
         for rule in group.spec.dray.affinities
     )
 
 
-def _is_about(rule: Affinity, of: ServiceKey, group: TaskGroup) -> bool:
+def _targets_group(rule: Affinity, of: ServiceKey, group: TaskGroup) -> bool:
     """Return whether an affinity of one service is about another one."""
     if rule.target is AffinityTarget.SERVICE:
         return named_service(rule.key, of.project) == group.service
@@ -190,22 +194,22 @@ def port_room(room: Room, ask: Ask) -> NDArray[np.int64]:
     A task takes one unknown port of a range, so all ports of a range that others use count as
     taken.
     """
-    least = np.full(len(room.view.nodes), np.iinfo(np.int64).max)
+    capacity = np.full(len(room.view.nodes), np.iinfo(np.int64).max)
     for use in ask.ports:
-        left = np.full(len(least), use.last - use.first + 1, dtype=np.int64)
+        free_ports = np.full(len(capacity), use.last - use.first + 1, dtype=np.int64)
         for other in room.ports.known():
             if _overlap(use, other):
                 for row, count in room.ports[other].items():
-                    left[row] -= count
-        own = sum(_overlap(use, other) for other in ask.ports)
-        np.minimum(least, np.maximum(left, 0) // own, out=least)
-    return least
+                    free_ports[row] -= count
+        ports_per_task = sum(_overlap(use, other) for other in ask.ports)
+        np.minimum(capacity, np.maximum(free_ports, 0) // ports_per_task, out=capacity)
+    return capacity
 
 
 def ports_fit(uses: Sequence[PortUse]) -> bool:
     """Return whether one node has enough ports for all of these at once."""
     return all(
-        sum(_overlap(use, each) for each in uses) <= use.last - use.first + 1 for use in uses
+        sum(_overlap(use, other) for other in uses) <= use.last - use.first + 1 for use in uses
     )
 
 

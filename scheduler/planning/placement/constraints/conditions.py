@@ -1,4 +1,4 @@
-"""All conditions that a node must meet to take one more task, with their reasons."""
+"""Collects every condition for placing one more task, as a node mask per refusal reason."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def conditions(room: Room, group: TaskGroup, ask: Ask) -> list[Mask]:
     if group.among is not None:
         masks.append((RefusalReason.PINNED_ELSEWHERE, room.rows_of(group.among)))
     masks += room.fixed(ask).masks
-    masks += _by_others(room, group, ask)
+    masks += _neighbor_masks(room, group, ask)
     free = room.board.free
     masks.append((RefusalReason.TASKS, free[:, TASKS] >= 1))
     masks += [
@@ -56,21 +56,21 @@ def conditions(room: Room, group: TaskGroup, ask: Ask) -> list[Mask]:
     return masks
 
 
-def _by_others(room: Room, group: TaskGroup, ask: Ask) -> list[Mask]:
+def _neighbor_masks(room: Room, group: TaskGroup, ask: Ask) -> list[Mask]:
     """Return the conditions that depend on where other tasks are."""
     masks: list[Mask] = []
     n_nodes = len(room.view.nodes)
-    own = np.zeros(n_nodes, dtype=np.int64)
+    replicas = np.zeros(n_nodes, dtype=np.int64)
     for row, count in room.replicas[group.service].items():
-        own[row] = count
+        replicas[row] = count
     per_node_max = ask.spec.placement.replicas_per_node_max
     if per_node_max:
-        masks.append((RefusalReason.REPLICAS_PER_NODE, own < per_node_max))
-    near = nearness(room, group, ask)
-    if near is not None:
-        allowed = near.allowed.copy()
-        for cap in near.caps:
-            have = np.bincount(cap.codes + 1, own, minlength=2)
+        masks.append((RefusalReason.REPLICAS_PER_NODE, replicas < per_node_max))
+    affinity = nearness(room, group, ask)
+    if affinity is not None:
+        allowed = affinity.allowed.copy()
+        for cap in affinity.caps:
+            have = np.bincount(cap.codes + 1, replicas, minlength=2)
             have[0] = 0
             allowed &= have[cap.codes + 1] < cap.most
         masks.append((RefusalReason.AFFINITY, allowed))

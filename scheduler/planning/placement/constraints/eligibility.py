@@ -1,8 +1,8 @@
-"""Conditions on the attributes of a single node: constraints, platforms and taints.
+"""Checks one node against a service's placement constraints, platforms and tolerations.
 
-Placement evaluates them for all nodes at once (`filters`). Reconciling uses `suits` for services
-with a task on every node, and to decide whether a task may stay when labels, taints or constraints
-have changed.
+Placement evaluates the same conditions for all nodes at once (`filters`). The reconciler uses
+`suits` for global services, and to decide whether a task may stay after labels, taints or
+constraints have changed.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ __all__ = [
 
 AttributeReader: TypeAlias = Callable[[PlacementNode], str | None]
 
-_UNKNOWN: Final = NodeCapacity(0, 0)
+_UNKNOWN_CAPACITY: Final = NodeCapacity(0, 0)
 _ATTRIBUTES: Final[dict[str, AttributeReader]] = {
     "node.id": lambda node: node.node_id,
     "node.hostname": lambda node: node.name,
@@ -67,14 +67,14 @@ def attribute_reader(key: str) -> AttributeReader | None:
     name = attribute_name(key)
     if name.startswith(NODE_LABELS):
         label = name.removeprefix(NODE_LABELS)
-        return lambda node: _value(node.labels, label)
+        return lambda node: _label_value(node.labels, label)
     if name.startswith(ENGINE_LABELS):
         label = name.removeprefix(ENGINE_LABELS)
-        return lambda node: _value(node.engine_labels, label)
+        return lambda node: _label_value(node.engine_labels, label)
     return _ATTRIBUTES.get(name)
 
 
-def _value(labels: StringMap, label: str) -> str | None:
+def _label_value(labels: StringMap, label: str) -> str | None:
     return next((value for name, value in labels if name == label), None)
 
 
@@ -126,7 +126,7 @@ def why_unsuited(
     if not (constraints or record.taints or wanted):
         return ""  # nearly all services, on nearly all nodes
     taints = tuple(
-        each for each in record.taints if not has_task or each.effect is TaintEffect.NO_EXECUTE
+        taint for taint in record.taints if not has_task or taint.effect is TaintEffect.NO_EXECUTE
     )
     node = PlacementNode(
         record.node_id,
@@ -138,9 +138,11 @@ def why_unsuited(
         address=info.advertise_address,
         engine_labels=info.engine_labels,
     )
-    if has_task and not info.engine_version:  # it tells the platform, and has labels
+    if has_task and not info.engine_version:  # the platform and engine labels are unknown
         wanted = []
-        constraints = [each for each in constraints if not _is_of_engine(each)]
+        constraints = [
+            constraint for constraint in constraints if not _needs_engine_info(constraint)
+        ]
     for constraint in constraints:
         if not _holds(constraint, node):
             op = "==" if constraint.op is ConstraintOp.EQUAL else "!="
@@ -155,28 +157,29 @@ def why_unsuited(
 
 
 def may_suit(spec: ServiceSpec, record: NodeRecord) -> bool:
-    """Return whether a node's entry in the registry allows a service to run on it.
+    """Return whether a node's stored record allows a service to run on it.
 
-    What only the node can tell is taken to suit: its address, its platform, its engine's labels.
+    Attributes that only the node can report (address, platform, engine labels) are assumed to
+    match.
     """
     constraints = [
-        each
-        for each in spec.placement.constraints
-        if not _is_of_engine(each) and attribute_name(each.key) != "node.ip"
+        constraint
+        for constraint in spec.placement.constraints
+        if not _needs_engine_info(constraint) and attribute_name(constraint.key) != "node.ip"
     ]
     node = PlacementNode(
         record.node_id,
         record.name,
-        _UNKNOWN,
+        _UNKNOWN_CAPACITY,
         labels=record.labels,
         is_manager=record.is_manager,
     )
-    return all(_holds(each, node) for each in constraints) and tolerates(
+    return all(_holds(constraint, node) for constraint in constraints) and tolerates(
         spec.dray.tolerations, record.taints
     )
 
 
-def _is_of_engine(constraint: PlacementConstraint) -> bool:
+def _needs_engine_info(constraint: PlacementConstraint) -> bool:
     return attribute_name(constraint.key).startswith((ENGINE_LABELS, "node.platform."))
 
 
@@ -191,8 +194,8 @@ def _holds(constraint: PlacementConstraint, node: PlacementNode) -> bool:
 def wanted_platforms(spec: ServiceSpec) -> list[tuple[str, ...]]:
     """Return lists of platforms; a node must have one of each list."""
     image_platform = spec.task.container.image.platform
-    asked = [spec.placement.platforms, (image_platform,) if image_platform else ()]
-    return [each for each in asked if each]
+    lists = [spec.placement.platforms, (image_platform,) if image_platform else ()]
+    return [platforms for platforms in lists if platforms]
 
 
 def fits_platform(platform: Platform, wanted: tuple[str, ...]) -> bool:
@@ -200,7 +203,7 @@ def fits_platform(platform: Platform, wanted: tuple[str, ...]) -> bool:
 
     Engines do not report their variant: then every variant fits.
     """
-    return any(_is_platform(platform, *each.lower().split("/")) for each in wanted)
+    return any(_is_platform(platform, *text.lower().split("/")) for text in wanted)
 
 
 def _is_platform(
@@ -215,7 +218,7 @@ def _is_platform(
 
 def tolerates(tolerations: tuple[Toleration, ...], taints: tuple[Taint, ...]) -> bool:
     """Return whether each taint is tolerated."""
-    return all(any(_covers(each, taint) for each in tolerations) for taint in taints)
+    return all(any(_covers(toleration, taint) for toleration in tolerations) for taint in taints)
 
 
 def _covers(toleration: Toleration, taint: Taint) -> bool:

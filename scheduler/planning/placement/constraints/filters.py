@@ -1,7 +1,6 @@
-"""Conditions on nodes' attributes: constraints, platforms and taints, as one mask per reason.
+"""Computes cached node masks for placement constraints, platforms and taints.
 
-They depend on the nodes' attributes alone, so they are computed once for all services with the same
-requests.
+They depend only on node attributes, so they are computed once for all services with the same rules.
 """
 
 from __future__ import annotations
@@ -44,22 +43,22 @@ class FixedMasks:
 
 def fixed_masks(attributes: Attributes, ask: Ask) -> FixedMasks:
     """Return the conditions on labels, platforms and taints."""
-    found: FixedMasks | None = attributes.masks.get(ask.fixed)
-    if found is None:
+    result: FixedMasks | None = attributes.masks.get(ask.fixed)
+    if result is None:
         masks = tuple(_masks(attributes, ask.spec, ask.refused))
         everywhere = np.ones(len(attributes.nodes), dtype=np.bool_)
         for _, mask in masks:
             everywhere &= mask
-        found = FixedMasks(masks, everywhere)
-        attributes.keep(ask.fixed, found)
-    return found
+        result = FixedMasks(masks, everywhere)
+        attributes.keep(ask.fixed, result)
+    return result
 
 
 def _masks(
     attributes: Attributes, spec: ServiceSpec, refused: tuple[RefusalReason, ...]
 ) -> list[Mask]:
     masks = [
-        (RefusalReason.CONSTRAINT, _constraint(attributes, constraint))
+        (RefusalReason.CONSTRAINT, _constraint_mask(attributes, constraint))
         for constraint in spec.placement.constraints
     ]
     masks += [
@@ -83,12 +82,12 @@ def _masks(
     return masks
 
 
-def _constraint(attributes: Attributes, constraint: PlacementConstraint) -> NDArray[np.bool_]:
+def _constraint_mask(attributes: Attributes, constraint: PlacementConstraint) -> NDArray[np.bool_]:
     """Return where a constraint holds; one about an unknown attribute holds nowhere."""
-    found = attributes.codes(constraint.key)
-    if found is None:
+    column = attributes.codes(constraint.key)
+    if column is None:
         return np.zeros(len(attributes.nodes), dtype=np.bool_)
-    codes, numbers = found
+    codes, numbers = column
     holds: NDArray[np.bool_] = np.array([*map(meets(constraint), numbers)], dtype=np.bool_)
     return holds[codes]
 
