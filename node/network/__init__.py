@@ -1,1 +1,1 @@
-"""The machine's part of the cluster's network: addresses, tunnels, filters and load balancing."""
+"""The node's overlay network: IP addresses, the VXLAN tunnel, isolation and load balancing."""

@@ -1,7 +1,7 @@
-"""Turns gossip, the node's tasks and the peers into entries of the table, and writes them.
+"""Builds the nftables load balancing and isolation entries from gossip, local tasks and peers.
 
-Each write is one transaction with all that changed; then the connections to endpoints that have
-gone are ended. The methods block and are called one at a time.
+Each write is one transaction with all changes; afterwards the conntrack entries of removed
+endpoints are deleted. The methods block and must be called one at a time.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ from dray.node.network.linux.port_claims import Claim, Claims
 
 __all__ = ["Balancer"]
 
-# A search of the kernel's connections takes 10 ms to seconds, in which no change is written. After
-# one, ended endpoints are collected for a while: well below the least rest of an address.
+# A conntrack scan takes 10 ms to seconds and blocks writes meanwhile. So after each scan, removed
+# endpoints are batched for a while: well below the minimum quarantine of an address.
 SEARCH_SHARE_MAX: Final = 0.02
 SEARCH_PAUSE_MAX_S: Final = 1.0
 _PEERS: Final = "peers"
@@ -56,7 +56,7 @@ _PREVIOUS: Final = "~previous"  # sorts after all other owners, which are served
 
 
 class Balancer:
-    """The content of dray's table on this node."""
+    """The content of dray's nftables table on this node."""
 
     def __init__(
         self, config: NetworkConfig, firewall: Firewall, claims: Claims, clock: Clock | None = None
@@ -67,28 +67,28 @@ class Balancer:
         self._clock = clock or SystemClock()
         self._node_id: NodeId = config.node_id
         self._table = TableState(plan.layout(config))
-        self._places: dict[ServiceKey, tuple[str, ...]] = {}
+        self._backend_orders: dict[ServiceKey, tuple[str, ...]] = {}
         self._flows: dict[ServiceKey, frozenset[str]] = {}
         self._networks_of: dict[ServiceKey, frozenset[str]] = {}
         self._datagram_ports: dict[ServiceKey, frozenset[int]] = {}
         self._tasks: dict[TaskId, AttachedTask] = {}
         self._networks: frozenset[str] = frozenset()
         self._view: FactView | None = None
-        self._deprived: set[ServiceKey] = set()  # of a port that a living service publishes too
+        self._lost_ports: set[ServiceKey] = set()  # lost a port to a live service
         self._changed: set[ServiceKey] = set()  # since their entries were made
-        self._ended: set[str] = set()  # addresses whose connections are to be ended
-        self._search_from_s = -math.inf
-        self._opened: set[int] = set()  # UDP ports that were published since the last write
+        self._addresses_to_flush: set[str] = set()  # addresses whose connections must be closed
+        self._next_scan_at_s = -math.inf
+        self._new_udp_ports: set[int] = set()  # UDP ports that were published since the last write
         self._previous: PreviousTable | None = None
         self._is_written = False
-        self._may_differ = False  # the machine's table from ours, since a write that failed
+        self._may_differ = False  # the kernel's table may differ after a failed write
         self._hairpins = Hairpins()
         self._flow_problem = ""
         self._refused_ports: dict[ServiceKey, tuple[str, ...]] = {}
         self.configure(config)
 
     def configure(self, config: NetworkConfig) -> None:
-        """Take over peers and addresses; not written yet."""
+        """Apply new peers and addresses; not written yet."""
         wanted = plan.layout(config)
         if wanted != self._table.layout:
             self._table.rebuild_text(wanted)
@@ -109,7 +109,7 @@ class Balancer:
         """
         self._previous = PreviousTable(listing)
         addresses = {task.filtered.address for task in self._tasks.values()}
-        self._drop_previous(lambda address: self._is_own(address) and address not in addresses)
+        self._drop_previous(lambda address: self._is_local(address) and address not in addresses)
 
     def end_handover(self) -> None:
         """Stop serving the previous table; not written yet."""
@@ -118,7 +118,7 @@ class Balancer:
         self._sync()
         served: frozenset[str] = frozenset().union(*self._flows.values())
         inside = filter(self._table.layout.holds, self._previous.addresses())
-        self._ended |= frozenset(inside) - served
+        self._addresses_to_flush |= frozenset(inside) - served
         self._previous = None
         self._table.put(_PREVIOUS, {})
         self._changed |= set(self._flows) | set(self._view.services() if self._view else ())
@@ -130,7 +130,7 @@ class Balancer:
         self._previous.drop(is_gone, only)
         self._table.put(_PREVIOUS, self._previous.entries())
 
-    def _is_own(self, address: str) -> bool:
+    def _is_local(self, address: str) -> bool:
         return self._table.layout.is_own(address)
 
     @property
@@ -140,8 +140,8 @@ class Balancer:
 
     @property
     def search_at_s(self) -> float:
-        """When a `write` is due that ends connections, monotonic; infinite: there are none."""
-        return self._search_from_s if self._ended else math.inf
+        """When a `write` is due to close connections (monotonic); infinite if there are none."""
+        return self._next_scan_at_s if self._addresses_to_flush else math.inf
 
     def set_task(self, task_id: TaskId, task: AttachedTask | None) -> None:
         """Replace one of the node's tasks, or remove it; not written yet."""
@@ -154,7 +154,9 @@ class Balancer:
         else:
             self._tasks[task_id] = task
             self._table.put(owner, local_entries(task.filtered, self._table))
-        self._changed |= {each.service for each in (old, task) if each is not None and each.ports}
+        self._changed |= {
+            attached.service for attached in (old, task) if attached is not None and attached.ports
+        }
 
     def set_view(self, view: FactView) -> None:
         """Replace the view of gossip; not written yet."""
@@ -169,12 +171,12 @@ class Balancer:
         self._table.put(_WATCHED, entries)
 
     def try_ports_again(self) -> None:
-        """Try again to claim ports that other programs had; not written yet."""
+        """Retry claiming ports that other programs were using; not written yet."""
         self._claims.bind_freed()
         self._changed |= self._refused_ports.keys()
 
     def living_peers(self, config: NetworkConfig) -> list[NetworkPeer]:
-        """Return the other nodes that gossip holds to be alive."""
+        """Return the other nodes that gossip reports as alive."""
         members = {peer: self._view.member(peer.node_id) for peer in config.peers if self._view}
         return [
             peer
@@ -184,9 +186,9 @@ class Balancer:
         ]
 
     def is_whole(self) -> bool:
-        """Return whether the machine's table is what was written last.
+        """Return whether the kernel's table is still what was last written.
 
-        The previous daemon's table counts as whole until the first `write`.
+        The previous daemon's table counts as intact until the first `write`.
         """
         if self._may_differ:
             return False
@@ -207,12 +209,12 @@ class Balancer:
         self._after_writing()
 
     def write(self) -> None:
-        """Write what changed, then end the connections to endpoints that have gone.
+        """Write the changes, then close the connections to removed endpoints.
 
-        Soon after the last search those wait for a write at `search_at_s`.
+        If a conntrack scan ran recently, closing is deferred to a write at `search_at_s`.
 
         Raises:
-            DrayError: It was not written; call it again.
+            DrayError: The table was not written; retry.
         """
         if self._may_differ or not self._is_written:
             self.rebuild()
@@ -224,10 +226,10 @@ class Balancer:
         self._after_writing()
 
     def problems(self) -> tuple[str, ...]:
-        """Return a sentence for everything that does not work as it should."""
-        found = [self._flow_problem] if self._flow_problem else []
-        found += [problem for each in self._refused_ports.values() for problem in each]
-        found += [
+        """Return a message for each current problem."""
+        problems = [self._flow_problem] if self._flow_problem else []
+        problems += [problem for refusals in self._refused_ports.values() for problem in refusals]
+        problems += [
             (
                 f"{' and '.join(owners)} both publish {entry.key} on this node: only the first "
                 "one gets it"
@@ -235,45 +237,49 @@ class Balancer:
             for entry, owners in sorted(self._table.contested().items())
             if entry.name in ("pubs", "ats", "vips") and _PREVIOUS not in owners
         ]
-        return tuple(found)
+        return tuple(problems)
 
     def _after_writing(self) -> None:
         """End connections; a failure is reported, as the table is written all the same."""
         self._hairpins.allow()
-        if not self._ended:
+        if not self._addresses_to_flush:
             self._flow_problem = ""
         try:
             if self._clock.monotonic_s() >= self.search_at_s:
                 self._end_flows()
-            if self._opened:
-                self._firewall.end_datagram_flows(self._opened)
-                self._opened.clear()
+            if self._new_udp_ports:
+                self._firewall.end_datagram_flows(self._new_udp_ports)
+                self._new_udp_ports.clear()
         except DrayError as error:
             self._flow_problem = f"connections to endpoints that are gone cannot be closed: {error}"
 
     def _end_flows(self) -> None:
         begin_s = self._clock.monotonic_s()
-        self._search_from_s = begin_s + SEARCH_PAUSE_MAX_S  # if it fails
-        self._firewall.end_flows(self._ended)
-        self._ended.clear()
+        self._next_scan_at_s = begin_s + SEARCH_PAUSE_MAX_S  # if it fails
+        self._firewall.end_flows(self._addresses_to_flush)
+        self._addresses_to_flush.clear()
         self._flow_problem = ""
         end_s = self._clock.monotonic_s()
-        self._search_from_s = end_s + min(SEARCH_PAUSE_MAX_S, (end_s - begin_s) / SEARCH_SHARE_MAX)
+        self._next_scan_at_s = end_s + min(SEARCH_PAUSE_MAX_S, (end_s - begin_s) / SEARCH_SHARE_MAX)
 
     def _sync(self) -> None:
         """Make the entries of everything that changed since the last write."""
-        networks = frozenset(n for each in self._tasks.values() for n in each.filtered.networks)
+        networks = frozenset(n for task in self._tasks.values() for n in task.filtered.networks)
         if changed := networks ^ self._networks:
             self._networks = networks
-            self._changed |= {key for key, found in self._networks_of.items() if found & changed}
+            self._changed |= {
+                key
+                for key, service_networks in self._networks_of.items()
+                if service_networks & changed
+            }
         view = self._view
         if view is None:
             return
         self._sync_services(view, self._changed)
         self._changed = set()
         self._sync_services(view, self._refused_ports)  # others may have given the ports up
-        while self._deprived:
-            deprived, self._deprived = self._deprived, set()
+        while self._lost_ports:
+            deprived, self._lost_ports = self._lost_ports, set()
             self._sync_services(view, deprived)
 
     def _sync_services(self, view: FactView, keys: Iterable[ServiceKey]) -> None:
@@ -288,23 +294,23 @@ class Balancer:
         entries: Entries = {}
         ports: tuple[HeldPort, ...] = ()
         if facts is None:
-            self._places.pop(key, None)
+            self._backend_orders.pop(key, None)
             self._claims.keep_only(name, ())
             self._refused_ports.pop(key, None)
         else:
             takes_over = any(port.takes_over for port in facts.published)
-            ports = self._claimed(key, name, published_ports(facts), takes_over=takes_over)
-            table = service_table(facts, views, ports, layout, self._places.get(key, ()))
-            self._places[key], entries = table.places, table.entries
+            ports = self._claim_ports(key, name, published_ports(facts), takes_over=takes_over)
+            table = service_table(facts, views, ports, layout, self._backend_orders.get(key, ()))
+            self._backend_orders[key], entries = table.places, table.entries
             if self._previous is not None:
-                entries = self._beside_previous(key, views, facts, ports, entries)
+                entries = self._merge_with_previous(key, views, facts, ports, entries)
         self._table.put(f"service {name}", entries)
         self._table.put(f"members {name}", membership_entries(facts, views, self._networks, layout))
-        held = self._held(key, views)
+        held = self._ready_host_ports(key, views)
         self._table.put(f"host {name}", host_entries(held))
         self._note_flows(key, views, (*(ports if entries else ()), *(port for port, _ in held)))
 
-    def _beside_previous(
+    def _merge_with_previous(
         self,
         key: ServiceKey,
         views: Sequence[EndpointView],
@@ -320,15 +326,19 @@ class Balancer:
         if self._view is not None and self._view.fact(
             FactKey(self._node_id, service_fact_name(key))
         ):
-            own = {view.endpoint.address for view in views if view.node_id == self._node_id}
+            local_addresses = {
+                view.endpoint.address for view in views if view.node_id == self._node_id
+            }
             self._drop_previous(
-                lambda address: self._is_own(address) and address not in own,
+                lambda address: self._is_local(address) and address not in local_addresses,
                 service_keys(facts, ports),
             )
         is_ready = any(standing(view)[0] is Standing.READY for view in views)
         return entries if is_ready else {}
 
-    def _held(self, key: ServiceKey, views: Sequence[EndpointView]) -> list[tuple[HeldPort, str]]:
+    def _ready_host_ports(
+        self, key: ServiceKey, views: Sequence[EndpointView]
+    ) -> list[tuple[HeldPort, str]]:
         """Return the ports in host mode of this node's ready tasks, with their addresses."""
         holders = {
             task_id: task
@@ -349,13 +359,13 @@ class Balancer:
             for port in task.ports
         ]
 
-    def _claimed(
+    def _claim_ports(
         self, key: ServiceKey, name: str, ports: tuple[HeldPort, ...], *, takes_over: bool
     ) -> tuple[HeldPort, ...]:
         """Claim a service's ports; return those that were free, the others become problems."""
         claims = {port: Claim(port.protocol, port.host_ip, port.number) for port in ports}
         self._claims.keep_only(name, claims.values())
-        self._take_from_lost(key, name, claims.values())
+        self._reclaim_from_lost(key, name, claims.values())
         refusals = {
             port: self._claims.take(claim, name, takes_over=takes_over)
             for port, claim in claims.items()
@@ -367,13 +377,13 @@ class Balancer:
             self._refused_ports.pop(key, None)
         return tuple(port for port, reason in refusals.items() if not reason)
 
-    def _take_from_lost(self, key: ServiceKey, name: str, claims: Iterable[Claim]) -> None:
-        """Take ports from services that only dead nodes run; gossip keeps these for an hour."""
+    def _reclaim_from_lost(self, key: ServiceKey, name: str, claims: Iterable[Claim]) -> None:
+        """Take ports from services that run only on dead nodes, which gossip keeps for an hour."""
         for holder in {self._claims.holder(claim) for claim in claims} - {"", name}:
             other = ServiceKey(*holder.split("/", 1))
             if self._is_lost(other) and not self._is_lost(key):
                 self._claims.keep_only(holder, ())
-                self._deprived.add(other)
+                self._lost_ports.add(other)
 
     def _is_lost(self, key: ServiceKey) -> bool:
         assert self._view is not None
@@ -385,10 +395,10 @@ class Balancer:
     ) -> None:
         """Note whose connections have to end, and which UDP ports are new."""
         flows = flow_addresses(views, self._table.layout)
-        self._ended |= self._flows.get(key, frozenset()) - flows
-        self._ended -= flows  # they came back before the write
+        self._addresses_to_flush |= self._flows.get(key, frozenset()) - flows
+        self._addresses_to_flush -= flows  # they came back before the write
         datagrams = frozenset(port.number for port in served if port.protocol == "udp")
-        self._opened |= datagrams - self._datagram_ports.get(key, frozenset())
+        self._new_udp_ports |= datagrams - self._datagram_ports.get(key, frozenset())
         self._networks_of[key] = frozenset(n for view in views for n in view.endpoint.networks)
         self._flows[key], self._datagram_ports[key] = flows, datagrams
         if not views:

@@ -9,7 +9,7 @@ __all__ = ["CoalescedRun"]
 
 
 class CoalescedRun:
-    """A job that writes the present state somewhere, so that one run serves all who wait."""
+    """A job that writes out the current state, so that one run satisfies all waiting callers."""
 
     def __init__(self, run: Callable[[], Awaitable[None]], lock: asyncio.Lock) -> None:
         """Run the job under a lock that others may hold too."""
@@ -23,9 +23,9 @@ class CoalescedRun:
         An error is raised to the caller that made the run; those who waited for it run again.
         """
         self._requested += 1
-        own = self._requested
+        ticket = self._requested
         async with self._lock:
-            if self._served >= own:
+            if self._served >= ticket:
                 return
             latest = self._requested
             await self._run()

@@ -32,10 +32,10 @@ _PATH: Final = f"/networks/{DOCKER_NETWORK}"
 
 
 class EngineNetworks:
-    """dray's network in one engine."""
+    """Manages dray's bridge network in one Docker Engine."""
 
     def __init__(self, socket_path: Path) -> None:
-        """Refer to an engine; nothing is connected yet."""
+        """Create the client without connecting."""
         self._client = EngineClient(socket_path, answer_timeout_s=ANSWER_TIMEOUT_S)
 
     async def find(self) -> DockerNetwork | None:
@@ -46,15 +46,15 @@ class EngineNetworks:
             DeadlineExceeded: It does not answer.
         """
         try:
-            found = await self._client.call("GET", _PATH)
+            response = await self._client.call("GET", _PATH)
         except EngineRefusal as error:
             if error.status == 404:
                 return None
-            raise _refused("look for", error) from error
-        network = _network(found)
+            raise _make_engine_error("look for", error) from error
+        network = _parse_network(response)
         if network.is_open or network.containers:
             return network
-        return replace(network, is_kept=await self._has_ended_ones())
+        return replace(network, is_kept=await self._has_stopped_containers())
 
     async def opens_networks(self) -> bool:
         """Return whether the engine can create open networks; see `DockerNetwork`.
@@ -64,8 +64,8 @@ class EngineNetworks:
             DeadlineExceeded: It does not answer.
         """
         # Asked each time, as the engine may have been upgraded.
-        said = await self._client.version()
-        return tuple(map(int, said["ApiVersion"].split("."))) >= _OPEN_SINCE
+        version = await self._client.version()
+        return tuple(map(int, version["ApiVersion"].split("."))) >= _OPEN_SINCE
 
     async def info(self) -> Answer:
         """Return the engine's `docker info`.
@@ -75,20 +75,20 @@ class EngineNetworks:
             DeadlineExceeded: It does not answer.
         """
         try:
-            found: Answer = await self._client.call("GET", "/info")
+            info: Answer = await self._client.call("GET", "/info")
         except EngineRefusal as error:
-            raise _refused("describe", error) from error
-        return found
+            raise _make_engine_error("describe", error) from error
+        return info
 
-    async def _has_ended_ones(self) -> bool:
+    async def _has_stopped_containers(self) -> bool:
         """Return whether stopped containers belong to the network."""
         filters = json.dumps({"network": [DOCKER_NETWORK]})
         query = {"all": "1", "limit": "1", "filters": filters}
         try:
-            found = await self._client.call("GET", "/containers/json", query=query)
+            containers = await self._client.call("GET", "/containers/json", query=query)
         except EngineRefusal as error:
-            raise _refused("look into", error) from error
-        return bool(found)
+            raise _make_engine_error("look into", error) from error
+        return bool(containers)
 
     async def create(self, network: DockerNetwork) -> None:
         """Create the network, and with it the bridge.
@@ -111,7 +111,7 @@ class EngineNetworks:
         try:
             await self._client.call("POST", "/networks/create", body=body, blames_request=True)
         except EngineRefusal as error:
-            raise _refused("create", error) from error
+            raise _make_engine_error("create", error) from error
 
     async def remove(self) -> None:
         """Remove the network, if there is one.
@@ -123,39 +123,41 @@ class EngineNetworks:
             await self._client.call("DELETE", _PATH)
         except EngineRefusal as error:
             if error.status != 404:
-                raise _refused("remove", error) from error
+                raise _make_engine_error("remove", error) from error
 
     async def container_ends(self) -> frozenset[int]:
-        """Return the kernel's numbers of the host's ends of the containers' interfaces.
+        """Return the interface indexes of the host side of the containers' veth pairs.
 
         This costs a call for every container, so it is for repairs only.
         """
         try:
-            found = (await self._client.call("GET", _PATH)).get("Containers") or {}
+            containers = (await self._client.call("GET", _PATH)).get("Containers") or {}
         except EngineRefusal as error:
-            raise _refused("look into", error) from error
+            raise _make_engine_error("look into", error) from error
         ends = set()
-        for container_id in found:
+        for container_id in containers:
             # A container that ends meanwhile is left out.
             with contextlib.suppress(EngineRefusal, OSError, ValueError):
-                each = await self._client.call("GET", f"/containers/{container_id}/json")
-                ends.add(await asyncio.to_thread(_end, int(each["State"]["Pid"])))
+                container = await self._client.call("GET", f"/containers/{container_id}/json")
+                ends.add(
+                    await asyncio.to_thread(_read_veth_peer_index, int(container["State"]["Pid"]))
+                )
         return frozenset(ends)
 
     async def close(self) -> None:
-        """Let go of the engine."""
+        """Close the connection to the engine."""
         self._client.close()
 
 
-def _end(pid: int) -> int:
-    """Return the interface number of the host's end of a container's interface."""
+def _read_veth_peer_index(pid: int) -> int:
+    """Return the interface index of the host side of a container's veth pair."""
     return int(Path(f"/proc/{pid}/root/sys/class/net/eth0/iflink").read_text())
 
 
-def _network(found: dict[str, Any]) -> DockerNetwork:
-    pools = (found.get("IPAM") or {}).get("Config") or [{}]
-    options = found.get("Options") or {}
-    containers = (found.get("Containers") or {}).values()
+def _parse_network(response: dict[str, Any]) -> DockerNetwork:
+    pools = (response.get("IPAM") or {}).get("Config") or [{}]
+    options = response.get("Options") or {}
+    containers = (response.get("Containers") or {}).values()
     mtu = options.get(_MTU, "")
     return DockerNetwork(
         subnet=str(pools[0].get("Subnet", "")),
@@ -163,13 +165,13 @@ def _network(found: dict[str, Any]) -> DockerNetwork:
         bridge=str(options.get(_BRIDGE, "")),
         mtu=int(mtu) if mtu.isdecimal() else _MTU_DEFAULT,
         masquerades=options.get(_MASQUERADE, "true") == "true",
-        containers=tuple(sorted(str(each.get("Name", "")) for each in containers)),
+        containers=tuple(sorted(str(container.get("Name", "")) for container in containers)),
         is_open=options.get(_MODE) == _OPEN,
     )
 
 
-def _refused(verb: str, error: EngineRefusal) -> FailedPrecondition:
-    said = one_line(error.message)
+def _make_engine_error(verb: str, error: EngineRefusal) -> FailedPrecondition:
+    message = one_line(error.message)
     return FailedPrecondition(
-        f"the Docker Engine did not {verb} the network {DOCKER_NETWORK}: {said}", retryable=True
+        f"the Docker Engine did not {verb} the network {DOCKER_NETWORK}: {message}", retryable=True
     )

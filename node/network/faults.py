@@ -1,4 +1,4 @@
-"""Keeps the network's present faults, each with the time since when it has been there."""
+"""Tracks the current network faults of the node, and when each one started."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ class NetworkFaults:
 
     def set(self, source: str, messages: Iterable[str]) -> None:
         """Replace the faults of one source; those that were there keep their time."""
-        before, found = self._faults.get(source, {}), dict[str, Fault]()
+        before, current = self._faults.get(source, {}), dict[str, Fault]()
         for message in messages:
             if message not in before:
                 self._log.warning("network has a fault", reason=message)
             since_s = self._clock.unix_s()
-            found[message] = before.get(message) or Fault(
+            current[message] = before.get(message) or Fault(
                 FaultKind.NETWORK_BROKEN, since_s, message
             )
-        self._faults[source] = found
+        self._faults[source] = current
 
     def has(self, source: str) -> bool:
         """Return whether a source has a fault."""
         return bool(self._faults.get(source))
 
     def all(self) -> tuple[Fault, ...]:
-        """Return all faults, as far as they are reported."""
-        found = [fault for faults in self._faults.values() for fault in faults.values()]
-        return tuple(found[:FAULTS_MAX])
+        """Return the faults of all sources, at most `FAULTS_MAX`."""
+        all_faults = [fault for faults in self._faults.values() for fault in faults.values()]
+        return tuple(all_faults[:FAULTS_MAX])

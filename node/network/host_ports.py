@@ -1,4 +1,4 @@
-"""Claims the node's ports for tasks that publish ports in host mode."""
+"""Reserves host ports for tasks that publish ports in host mode."""
 
 from __future__ import annotations
 
@@ -63,12 +63,12 @@ class HostPorts:
         return HeldPort(protocol, port.host_ip, number, port.target)
 
     def take_again(self, task: AttachedTask) -> None:
-        """Claim a running task's ports after a start; those that are taken stay published."""
+        """Reclaim a running task's ports after a restart; they stay published if that fails."""
         for port in task.ports:
             self._claims.take(Claim(port.protocol, port.host_ip, port.number), _owner(task.service))
 
     def keep(self, service: ServiceKey, tasks: Mapping[TaskId, AttachedTask]) -> None:
-        """Release the ports of a service that none of the tasks has."""
+        """Release the ports of a service that none of the tasks uses."""
         self._claims.keep_only(
             _owner(service),
             [

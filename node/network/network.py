@@ -1,8 +1,8 @@
-"""Makes this machine part of the cluster's network, and repairs it when something changes it.
+"""Connects this host to the overlay network, and repairs its configuration when it drifts.
 
-`MachineNetwork` is the node's `NodeNetwork`. The pure `plan` says what there is to repair, `linux`
-and the Docker Engine carry it out, `TaskAddresses` attaches tasks, and `TableWriter` keeps the
-nftables table. Two loops belong to it: `keep` repairs, and `follow` takes over what gossip tells.
+`MachineNetwork` implements `NodeNetwork`. The pure `plan` computes the repairs, `linux` and the
+Docker Engine apply them, `TaskAddresses` attaches tasks, and `TableWriter` maintains the nftables
+table. It has two loops: `keep` reconciles the host, and `follow` applies gossip updates.
 """
 
 from __future__ import annotations
@@ -59,13 +59,13 @@ from dray.node.runtime.interface import ContainerNetwork
 
 __all__ = ["CHECK_PERIOD_S", "MachineNetwork", "ResolvConf"]
 
-CHECK_PERIOD_S: Final = 30.0  # between two checks of the machine while nothing changes
-PASSES_MAX: Final = 4  # of checking and repairing: a later one sees what an earlier one made
+CHECK_PERIOD_S: Final = 30.0  # between checks of the host while nothing changes
+PASSES_MAX: Final = 4  # check-and-repair passes; a later one sees the earlier ones' results
 LOGGED_MAX: Final = 32  # repairs of one pass that are logged
 
 
 class MachineNetwork:
-    """The machine's part of the cluster's network; see `dray.node.interfaces.NodeNetwork`."""
+    """The host's part of the overlay network; see `dray.node.interfaces.NodeNetwork`."""
 
     def __init__(
         self,
@@ -77,38 +77,40 @@ class MachineNetwork:
         resolv_conf: ResolvConf | None = None,
         handover_max_s: float = HANDOVER_MAX_S,
     ) -> None:
-        """Refer to the machine; nothing is read or changed yet.
+        """Create the object without reading or changing the host.
 
         Args:
-            folder: Where addresses and the containers' resolv.conf files are kept.
+            folder: The directory for addresses and the containers' resolv.conf files.
             engine: The Docker Engine's networks.
-            clock: For rests of addresses, faults and the loops.
+            clock: For address quarantine, fault times and the loops.
             log: Gets a line for every repair.
-            resolv_conf: Makes the containers' resolv.conf; None: Docker's own is used.
-            handover_max_s: How long at most an earlier daemon's table is served as well.
+            resolv_conf: Generates the containers' resolv.conf; None: Docker's own is used.
+            handover_max_s: Maximum time to keep the previous daemon's table entries.
         """
         self._engine = engine
         self._clock = clock
         self._log = log
         self._faults = NetworkFaults(clock, log)
-        self._machine = Worker("network-machine")
-        self._writer = Worker("network-table")
+        self._host_worker = Worker("network-machine")
+        self._table_worker = Worker("network-table")
         self._claims = Claims()
-        self._table = TableWriter(self._claims, self._writer, self._faults, clock, handover_max_s)
+        self._table = TableWriter(
+            self._claims, self._table_worker, self._faults, clock, handover_max_s
+        )
         self._addresses = TaskAddresses(
-            folder, self._claims, self._table, self._writer, clock, resolv_conf
+            folder, self._claims, self._table, self._table_worker, clock, resolv_conf
         )
         self._paths = PeerPaths(clock.monotonic_s())
         self._config: NetworkConfig | None = None
-        self._is_ready = False  # everything was in order once since the node has its subnet
+        self._is_ready = False  # a check has succeeded since the node got its subnet
         self._repairing = asyncio.Lock()
-        self._repairs = 0  # checks that found something amiss
-        self._waited_s = 0.0  # in checks, for containers that were starting: that is no work
+        self._repairs = 0  # checks that found a problem
+        self._waited_s = 0.0  # time that checks slept for starting containers; not work
 
     # ---- repairs ---------------------------------------------------------------------------------
 
     async def ensure(self, config: NetworkConfig) -> None:
-        """Make and repair what the machine needs; see `NodeNetwork.ensure`."""
+        """Configure and repair the host's network; see `NodeNetwork.ensure`."""
         async with self._repairing:
             before = self._config
             await self._configure(config)
@@ -122,7 +124,7 @@ class MachineNetwork:
             self._is_ready = True
 
     async def _configure(self, config: NetworkConfig) -> None:
-        """Take a configuration over; the machine follows with the repair."""
+        """Adopt a configuration; the following repair applies it to the host."""
         if self._addresses.subnet != config.subnet:
             await self._addresses.load(config.subnet)
             self._is_ready = False
@@ -130,7 +132,7 @@ class MachineNetwork:
         if self._table.is_started:
             await self._table.configure(config)
         else:
-            await self._machine.run(detach_former_bpf)
+            await self._host_worker.run(detach_former_bpf)
             existing = await self._table.existing()
             self._addresses.claim_ports_again()
             await self._table.start(config, self._addresses.tasks, existing)
@@ -141,20 +143,20 @@ class MachineNetwork:
 
         This does not check the machine, which takes many times as long; `keep` does so later.
         """
-        if not self._is_well() or config == before:
+        if not self._is_healthy() or config == before:
             return False
-        steps = await self._machine.run(peer_steps, before, config, self._paths.mtus)
+        steps = await self._host_worker.run(peer_steps, before, config, self._paths.mtus)
         if steps is None:
             return False
         try:
-            await self._machine.run(kernel.carry_out, steps, "")
+            await self._host_worker.run(kernel.carry_out, steps, "")
         except CommandFailed:
             return False  # something has changed the machine since the last check
         await self._table.write()
         return True
 
     async def _repair(self, config: NetworkConfig) -> None:
-        """Check and repair until nothing is amiss.
+        """Check and repair until no problem is left.
 
         Raises:
             DrayError: Something could not be repaired, or only a person can.
@@ -162,63 +164,72 @@ class MachineNetwork:
         for _ in range(PASSES_MAX):
             observed = await self._observe()
             self._paths.learn(observed)
-            found = await self._machine.run(plan, config, observed, self._paths.mtus)
-            if found.blocked:
-                raise FailedPrecondition("; ".join(found.blocked))
-            if not found.steps:
+            repair_plan = await self._host_worker.run(plan, config, observed, self._paths.mtus)
+            if repair_plan.blocked:
+                raise FailedPrecondition("; ".join(repair_plan.blocked))
+            if not repair_plan.steps:
                 break
             self._repairs += 1
-            for step in found.steps[:LOGGED_MAX]:
+            for step in repair_plan.steps[:LOGGED_MAX]:
                 self._log.info("network is repaired", reason=step.problem)
-            await self._carry_out(config, found, observed)
+            await self._apply_plan(config, repair_plan, observed)
         else:
-            raise CommandFailed(f"{found.steps[0].problem}, and repairing it did not help")
-        if found.waiting:
-            raise Unavailable("; ".join(found.waiting))
+            raise CommandFailed(f"{repair_plan.steps[0].problem}, and repairing it did not help")
+        if repair_plan.waiting:
+            raise Unavailable("; ".join(repair_plan.waiting))
         await self._table.write()
 
-    async def _carry_out(self, config: NetworkConfig, found: Plan, observed: Observed) -> None:
+    async def _apply_plan(
+        self, config: NetworkConfig, repair_plan: Plan, observed: Observed
+    ) -> None:
         # First: an engine with the nftables backend wants a machine that forwards packets.
-        await self._machine.run(kernel.carry_out, found.steps, observed.forward_chain)
-        for step in found.steps:
+        await self._host_worker.run(kernel.carry_out, repair_plan.steps, observed.forward_chain)
+        for step in repair_plan.steps:
             if step.kind is StepKind.REMOVE_DOCKER_NETWORK:
                 await self._engine.remove()
             elif step.kind is StepKind.DOCKER_NETWORK:
                 await self._engine.create(docker_network(config, int(step.command)))
-        if any(step.kind is StepKind.TABLE for step in found.steps):
+        if any(step.kind is StepKind.TABLE for step in repair_plan.steps):
             await self._table.rebuild()
 
     async def _observe(self) -> Observed:
         """Read the state of the kernel, the table and the engine."""
-        observed = await self._machine.run(kernel.observe)
+        observed = await self._host_worker.run(kernel.observe)
         observed = replace(observed, is_table_whole=await self._table.is_whole())
         try:
             network = await self._engine.find()
             is_open = network is not None and network.is_open
             opens = is_open or await self._engine.opens_networks()
-            # Only a newer engine has such, and an open network does not mind them.
-            chains = {} if is_open or not opens else await self._machine.run(kernel.docker_chains)
-            loose = strays(observed.links, await self._container_ends(observed)) if network else ()
+            # Only newer engines have these chains, and they do not affect an open network.
+            chains = (
+                {} if is_open or not opens else await self._host_worker.run(kernel.docker_chains)
+            )
+            loose = (
+                strays(observed.links, await self._find_container_veths(observed))
+                if network
+                else ()
+            )
         except DrayError:
             return replace(observed, is_engine_there=False)
         observed = replace(observed, docker_chains=chains, opens_networks=opens)
         return replace(observed, docker_network=network, strays=loose)
 
-    async def _container_ends(self, observed: Observed) -> Collection[int]:
-        """Return which interfaces are containers', if some stay outside of a bridge.
+    async def _find_container_veths(self, observed: Observed) -> Collection[int]:
+        """Return the containers' host interface indexes, if some interface stays unbridged.
 
-        Every starting container has one outside for a moment, and it is a costly question.
+        The query is expensive, and every starting container is briefly unbridged, so it waits
+        first.
         """
         loose = unbridged_links(observed.links)
         if loose:
             await self._clock.sleep(LOOSE_S)
             self._waited_s += LOOSE_S
-            if await self._machine.run(kernel.are_still_unbridged, loose):
+            if await self._host_worker.run(kernel.are_still_unbridged, loose):
                 return await self._engine.container_ends()
         return ()
 
     async def diagnose(self) -> Plan:
-        """Return what is wrong with the machine's network now, repairing nothing.
+        """Return the current problems of the host's network, without repairing them.
 
         Raises:
             FailedPrecondition: The node has not been told of its network yet.
@@ -244,15 +255,15 @@ class MachineNetwork:
                 if self._config is not None:
                     await self._check(self._config)
                 took_s = self._clock.monotonic_s() - self._waited_s - begin_s
-                is_well = self._is_well() and self._repairs == repairs
+                is_well = self._is_healthy() and self._repairs == repairs
                 await self._clock.sleep(interval.after(took_s, is_calm=is_calm, is_well=is_well))
 
     async def follow(self, discovery: Discovery) -> None:
         """Keep the nftables table in step with gossip; see `TableWriter.follow`."""
         await self._table.follow(discovery)
 
-    def _is_well(self) -> bool:
-        """Return whether the last check left nothing amiss."""
+    def _is_healthy(self) -> bool:
+        """Return whether the last check succeeded."""
         return self._is_ready and not self._faults.has("repair")
 
     def _next_check_s(self) -> float:
@@ -266,15 +277,15 @@ class MachineNetwork:
             await self.ensure(config)
         with contextlib.suppress(DrayError):
             await self._table.write(Balancer.try_ports_again)
-        await self._pass_firewalld()
+        await self._configure_firewalld()
         if self._clock.monotonic_s() >= self._paths.test_at_s:
             with contextlib.suppress(DrayError):
                 await self._test_paths(config)
 
-    async def _pass_firewalld(self) -> None:
+    async def _configure_firewalld(self) -> None:
         """Let firewalld accept the tunnel's packets; a failure does not hold up the network."""
         try:
-            await self._machine.run(trust_tunnel)
+            await self._host_worker.run(trust_tunnel)
         except DrayError as error:
             self._faults.set("firewalld", (f"firewalld rejects containers' packets: {error}",))
         else:
@@ -309,14 +320,16 @@ class MachineNetwork:
     ) -> Attached | AttachRefused:
         """Take addresses for a task; see `NodeNetwork.attach`."""
         if template.network_mode is not NetworkMode.CLUSTER:
-            return _other_stack(template)
+            return _attach_other_mode(template)
         if not self._is_ready:
             reasons = "; ".join(fault.message for fault in self.problems())
             message = "the node's network is not ready yet"
             return AttachRefused(f"{message}: {reasons}" if reasons else message, retryable=True)
-        static = [each.ipv4_address for each in template.networks if each.ipv4_address]
+        static = [
+            attachment.ipv4_address for attachment in template.networks if attachment.ipv4_address
+        ]
         if static:
-            routes = machine_routes(await self._machine.run(kernel.routes))
+            routes = machine_routes(await self._host_worker.run(kernel.routes))
             if taken := static_conflicts(static, routes):
                 return AttachRefused("; ".join(taken))
         return await self._addresses.attach(task, template, parts, ports)
@@ -331,35 +344,35 @@ class MachineNetwork:
 
     async def connections(self, pid: int) -> int:
         """Return how many connections are open to a container; see `NodeNetwork.connections`."""
-        return await self._machine.run(open_connections, pid)
+        return await self._host_worker.run(open_connections, pid)
 
     async def is_listening(self, pid: int) -> bool:
         """Return whether a container takes connections; see `NodeNetwork.is_listening`."""
-        return await self._machine.run(is_listening, pid)
+        return await self._host_worker.run(is_listening, pid)
 
     async def watch(self, watched: Mapping[str, bool]) -> None:
         """Watch connections to containers; see `NodeNetwork.watch`."""
         await self._table.write(partial(Balancer.set_watched, watched=watched))
 
     async def arrivals(self) -> frozenset[str]:
-        """Return whom somebody has connected to; see `NodeNetwork.arrivals`."""
+        """Return the addresses that received a connection; see `NodeNetwork.arrivals`."""
         return await self._table.arrivals()
 
     def problems(self) -> tuple[Fault, ...]:
-        """Return what is wrong with the machine's network now."""
+        """Return the current faults of the host's network."""
         return self._faults.all()
 
     async def close(self) -> None:
-        """Let go of the machine. Containers, tunnels and the table stay as they are."""
+        """Release resources. Containers, tunnels and the table stay as they are."""
         self._claims.close()
-        self._machine.close()
-        self._writer.close()
+        self._host_worker.close()
+        self._table_worker.close()
         await self._table.close()
         await self._engine.close()
 
 
-def _other_stack(template: TaskTemplate) -> Attached | AttachRefused:
-    """Return how a container is attached that has no network stack in the cluster's network."""
+def _attach_other_mode(template: TaskTemplate) -> Attached | AttachRefused:
+    """Return the attachment of a container that does not use the cluster network."""
     mode = template.network_mode
     if mode is NetworkMode.HOST:
         return Attached(ContainerNetwork("host"))

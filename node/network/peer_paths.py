@@ -1,9 +1,9 @@
-"""Tests which peers answer through the tunnel, and how large packets reach each of them.
+"""Monitors each peer's reachability and path MTU through the VXLAN tunnel.
 
-A firewall may let gossip pass and drop the tunnel's packets. And something between two machines
-(another tunnel, a provider's network) may drop packets that their interfaces allow: connections are
-made then, and hang with the first full packet. Both are found by pings of full size. Where only
-smaller packets pass, the route to that peer gets their size until a large one passes again.
+A firewall may allow gossip but drop the tunnel's packets. And a link between two hosts (another
+tunnel, a provider's network) may drop packets that their interfaces allow, so that connections open
+and then hang on the first full packet. Full-size pings detect both. If only smaller packets pass,
+the route to that peer gets a lower MTU until large ones pass again.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ FIRST_TEST_S: Final = 5.0  # peers often start together
 
 
 class PeerPaths:
-    """What the latest pings have shown."""
+    """The results of the latest pings to the peers."""
 
     def __init__(self, now_s: float) -> None:
         """Know nothing yet.
@@ -44,7 +44,7 @@ class PeerPaths:
         self._silent: tuple[str, ...] = ()
 
     def learn(self, observed: Observed) -> None:
-        """Take over the tunnel's MTU, and what an earlier daemon found out."""
+        """Adopt the tunnel's MTU, and the path MTUs that a previous daemon set."""
         if TUNNEL not in observed.links:
             return
         if not self._tunnel_mtu:
@@ -57,7 +57,11 @@ class PeerPaths:
         Raises:
             FailedPrecondition: The process may not ping.
         """
-        return [_no_answer(peer) for peer, size in (await self._sizes(peers)).items() if not size]
+        return [
+            _describe_unreachable(peer)
+            for peer, size in (await self._probe_mtus(peers)).items()
+            if not size
+        ]
 
     async def test(self, peers: Collection[NetworkPeer], now_s: float) -> None:
         """Ping living peers; what was found is in `mtus` and `unreachable`.
@@ -65,13 +69,13 @@ class PeerPaths:
         Raises:
             FailedPrecondition: The process may not ping.
         """
-        sizes = await self._sizes(peers)
-        silent = tuple(_no_answer(peer) for peer, size in sizes.items() if not size)
-        self.unreachable = tuple(each for each in silent if each in self._silent)
+        sizes = await self._probe_mtus(peers)
+        silent = tuple(_describe_unreachable(peer) for peer, size in sizes.items() if not size)
+        self.unreachable = tuple(problem for problem in silent if problem in self._silent)
         self._silent = silent
         self.test_at_s = now_s + (TEST_AGAIN_S if silent else TEST_PERIOD_S)
-        found = {peer.subnet: size for peer, size in sizes.items() if size >= SIZE_MIN}
-        known = {**self.mtus, **found}
+        measured = {peer.subnet: size for peer, size in sizes.items() if size >= SIZE_MIN}
+        known = {**self.mtus, **measured}
         self.mtus = {subnet: size for subnet, size in known.items() if size < self._tunnel_mtu}
 
     def problems(self, peers: Collection[NetworkPeer]) -> tuple[str, ...]:
@@ -82,7 +86,7 @@ class PeerPaths:
             if peer.subnet in self.mtus
         )
 
-    async def _sizes(self, peers: Collection[NetworkPeer]) -> dict[NetworkPeer, int]:
+    async def _probe_mtus(self, peers: Collection[NetworkPeer]) -> dict[NetworkPeer, int]:
         """Return the largest packet that comes to each peer and back, bytes; 0: none does."""
         if not self._tunnel_mtu:
             return {}
@@ -108,7 +112,7 @@ def path_mtu_problem(peer: NetworkPeer, path_mtu: int, tunnel_mtu: int) -> str:
     )
 
 
-def _no_answer(peer: NetworkPeer) -> str:
+def _describe_unreachable(peer: NetworkPeer) -> str:
     return (
         f"{peer.address} does not answer through the tunnel, although gossip reaches it: "
         f"open UDP port {TUNNEL_PORT} between all nodes"

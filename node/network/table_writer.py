@@ -1,4 +1,4 @@
-"""Keeps the nftables table in step with gossip and with this node's tasks."""
+"""Keeps the nftables table in sync with gossip and this node's tasks, batching the writes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ __all__ = ["TableWriter"]
 WRITE_PAUSE_S: Final = 0.05  # between two writes of the table, however often gossip changes
 WRITE_PAUSE_MAX_S: Final = 0.25  # well below the time for which a withdrawn endpoint still serves
 WRITE_SHARE_MAX: Final = 0.1  # of the time that is spent writing while gossip keeps changing
-START_PAUSE_S: Final = 1.0  # between two looks whether the table was started
+START_PAUSE_S: Final = 1.0  # between checks of whether the table was started
 
 
 class TableWriter:
@@ -77,7 +77,7 @@ class TableWriter:
     async def start(
         self, config: NetworkConfig, tasks: Mapping[TaskId, AttachedTask], existing: str
     ) -> None:
-        """Begin with this node's tasks; what an earlier table led to is served until the handover.
+        """Load this node's tasks; keep the previous table's entries until the handover ends.
 
         Nothing is written before gossip has told of something, or `write` is called.
         """
@@ -89,21 +89,21 @@ class TableWriter:
             self._handover = Handover(self._clock.monotonic_s(), longest_s=self._handover_s)
             await self._worker.run(balancer.take_over, existing)
         if self._view is not None:
-            await self._take_view(self._view)
+            await self._apply_view(self._view)
 
     def stop(self) -> None:
         """Forget the table, which stays as it is, until the next `start`."""
         self._balancer = None
 
     async def configure(self, config: NetworkConfig) -> None:
-        """Take over other peers or addresses; not written yet."""
+        """Apply new peers or addresses; not written yet."""
         if config != self._config:
             async with self._writing:
-                await self._worker.run(self._required().configure, config)
+                await self._worker.run(self._require_balancer().configure, config)
             self._config = config
 
     async def is_whole(self) -> bool:
-        """Return whether the machine's table is what was written last."""
+        """Return whether the kernel's table is still what was last written."""
         return self._balancer is None or await self._worker.run(self._balancer.is_whole)
 
     async def rebuild(self) -> None:
@@ -113,7 +113,7 @@ class TableWriter:
             DrayError: It was not written; what was there stands.
         """
         async with self._writing:
-            await self._worker.run(self._required().rebuild)
+            await self._worker.run(self._require_balancer().rebuild)
 
     async def write(self, change: Callable[[Balancer], None] | None = None) -> None:
         """Change what the table should hold, and write everything that has changed.
@@ -121,7 +121,7 @@ class TableWriter:
         Raises:
             DrayError: It was not written; the change is kept for the next time.
         """
-        self._required()
+        self._require_balancer()
         if change is not None:
             self._changes.append(change)
         await self._pending.request()
@@ -131,7 +131,7 @@ class TableWriter:
         await self.write(lambda balancer: balancer.set_task(task_id, task))
 
     async def arrivals(self) -> frozenset[str]:
-        """Return the watched addresses that somebody has connected to since the last call.
+        """Return the watched addresses that received a connection since the last call.
 
         Raises:
             DrayError: They cannot be read.
@@ -139,7 +139,7 @@ class TableWriter:
         return await self._worker.run(self._firewall.arrivals)
 
     def living_peers(self, config: NetworkConfig) -> list[NetworkPeer]:
-        """Return the other nodes that gossip holds to be alive."""
+        """Return the other nodes that gossip reports as alive."""
         return [] if self._balancer is None else self._balancer.living_peers(config)
 
     async def follow(self, discovery: Discovery) -> None:
@@ -160,7 +160,7 @@ class TableWriter:
                 sequence = -1
             else:
                 begin_s = self._clock.monotonic_s()
-                await self._take_view(view)
+                await self._apply_view(view)
                 took_s = self._clock.monotonic_s() - begin_s
                 pause_s = max(WRITE_PAUSE_S, took_s / WRITE_SHARE_MAX)
                 await self._clock.sleep(min(pause_s, WRITE_PAUSE_MAX_S))
@@ -173,28 +173,28 @@ class TableWriter:
         )
         if due_at_s == math.inf:
             return await discovery.wait_view(sequence)
-        rest_s = due_at_s - self._clock.monotonic_s()
-        found = await first_of(discovery.wait_view(sequence), self._clock.sleep(rest_s))
-        return found.get(0)
+        remaining_s = due_at_s - self._clock.monotonic_s()
+        results = await first_of(discovery.wait_view(sequence), self._clock.sleep(remaining_s))
+        return results.get(0)
 
     async def _write_due(self) -> None:
-        """End the handover, or connections that had to wait."""
+        """End the handover, or close the connections whose cleanup was deferred."""
         if self._handover is not None and self._clock.monotonic_s() >= self._handover.ends_s:
             await self.write(Balancer.end_handover)
             self._handover = None
         else:
             await self.write()
 
-    async def _take_view(self, view: FactView) -> None:
+    async def _apply_view(self, view: FactView) -> None:
         if self._handover is not None and self._config is not None:
-            own = self._config.node_id
-            peers = {peer.node_id for peer in self._config.peers} - {own}
+            node_id = self._config.node_id
+            peers = {peer.node_id for peer in self._config.peers} - {node_id}
             now_s = self._clock.monotonic_s()
-            self._handover = self._handover.seen(view, own, peers, now_s)
+            self._handover = self._handover.seen(view, node_id, peers, now_s)
         await self.write(partial(Balancer.set_view, view=view))
 
     async def _write_changes(self) -> None:
-        balancer = self._required()
+        balancer = self._require_balancer()
 
         def write() -> None:
             while self._changes:
@@ -208,11 +208,11 @@ class TableWriter:
             raise
         self._faults.set("table", balancer.problems())
 
-    def _required(self) -> Balancer:
+    def _require_balancer(self) -> Balancer:
         if self._balancer is None:
             raise FailedPrecondition("the node's network is not ready yet", retryable=True)
         return self._balancer
 
     async def close(self) -> None:
-        """Let go of nftables; the table stays as it is."""
+        """Stop the nftables helper process; the table stays as it is."""
         await asyncio.to_thread(self._firewall.close)

@@ -1,4 +1,4 @@
-"""Gives this node's tasks their addresses, host-mode ports and resolv.conf files."""
+"""Assigns IP addresses, host-mode ports and resolv.conf files to this node's tasks."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ ResolvConf = Callable[[TaskAssignment, TaskTemplate, str], str]
 
 
 class TaskAddresses:
-    """The attached tasks of this node. What it hands out is in the table before it returns."""
+    """This node's attached tasks. Assignments are in the nftables table before they return."""
 
     def __init__(
         self,
@@ -58,7 +58,7 @@ class TaskAddresses:
             clock: For the rest of addresses that were given back.
             resolv_conf: Makes the containers' resolv.conf; None: Docker's own is used.
         """
-        self._folder = folder
+        self._directory = folder
         self._host_ports = HostPorts(claims)
         self._table = table
         self._worker = worker
@@ -66,7 +66,7 @@ class TaskAddresses:
         self._resolv_conf = resolv_conf
         self._attachments: Attachments | None = None
         self._adopted_early: dict[TaskId, str] = {}  # before the node knew its subnet
-        self._file = CoalescedRun(self._write_file, asyncio.Lock())
+        self._file_writer = CoalescedRun(self._write_file, asyncio.Lock())
 
     @property
     def subnet(self) -> str:
@@ -79,7 +79,7 @@ class TaskAddresses:
         return {} if self._attachments is None else self._attachments.tasks
 
     async def load(self, subnet: str) -> None:
-        """Take over a subnet, with what an earlier daemon has written down of it."""
+        """Switch to a subnet, loading the allocations that a previous daemon saved for it."""
         attachments = await self._worker.run(self._read_file, subnet)
         for task_id, address in self._adopted_early.items():
             attachments = adopted(attachments, task_id, address)
@@ -118,7 +118,7 @@ class TaskAddresses:
         tasks = {**self._attachments.tasks, task.task_id: attached}
         self._attachments = Attachments(outcome.pool, tasks)
         try:
-            await self._file.request()
+            await self._file_writer.request()
             await self._table.set_task(task.task_id, attached)
             resolv_conf = await self._write_resolv_conf(task, template)
         except DrayError:
@@ -145,7 +145,7 @@ class TaskAddresses:
         for other in {**before.tasks, **tasks}:
             if before.tasks.get(other) != tasks.get(other):
                 await self._table.set_task(other, tasks.get(other))
-        await self._file.request()
+        await self._file_writer.request()
 
     async def release(self, task_id: TaskId) -> None:
         """Give a task's address and ports back; see `NodeNetwork.release`."""
@@ -159,10 +159,10 @@ class TaskAddresses:
         with contextlib.suppress(FileNotFoundError):
             self._resolv_conf_path(task_id).unlink()
         await self._table.set_task(task_id, None)
-        await self._file.request()
+        await self._file_writer.request()
 
     def _resolv_conf_path(self, task_id: TaskId) -> Path:
-        return self._folder / "resolv" / task_id
+        return self._directory / "resolv" / task_id
 
     async def _write_resolv_conf(self, task: TaskAssignment, template: TaskTemplate) -> str:
         """Return the path of the task's resolv.conf; empty: Docker makes it."""
@@ -173,17 +173,17 @@ class TaskAddresses:
 
         def write() -> None:
             make_folder(path.parent, 0o755)
-            # Whoever runs in the container reads it; after a power cut it is recreated.
+            # Readable by any user in the container; not synced, as it is recreated after a crash.
             write_file(path, content, 0o644, is_lasting=False)
 
         await self._worker.run(write)
         return str(path)
 
     def _read_file(self, subnet: str) -> Attachments:
-        make_folder(self._folder)
-        return unpack(read_file(self._folder / "addresses.json"), subnet)
+        make_folder(self._directory)
+        return unpack(read_file(self._directory / "addresses.json"), subnet)
 
     async def _write_file(self) -> None:
         assert self._attachments is not None
         data = pack(self._attachments)
-        await self._worker.run(write_file, self._folder / "addresses.json", data)
+        await self._worker.run(write_file, self._directory / "addresses.json", data)

@@ -1,4 +1,4 @@
-"""Runs blocking functions one after the other in a thread of their own."""
+"""Runs blocking network operations one at a time on a dedicated thread."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _T = TypeVar("_T")
 
 
 class Worker:
-    """One thread: what a cancelled caller has begun ends before the next call begins."""
+    """A single thread: a cancelled caller's operation finishes before the next one starts."""
 
     def __init__(self, name: str) -> None:
         """Start the thread with the first call."""

@@ -1,1 +1,1 @@
-"""What the machine's network should be, and the steps that lead there."""
+"""Pure network logic: the desired and observed state of the host, and the steps between them."""

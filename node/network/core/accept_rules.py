@@ -1,17 +1,17 @@
-"""Plans the accept rules that dray's packets need in the machine's other firewalls.
+"""Plans the accept rules that dray's traffic needs in the host's other firewall chains.
 
-An accept of dray's own table does not overrule a drop of another one. So dray's filter decides
-first (`ruleset.py`), and a few accepts in other chains keep what it lets through:
+An accept in dray's table does not override a drop in another table. So dray's filter decides first
+(`ruleset.py`), and a few accept rules in other chains let the permitted packets through:
 
-- `FORWARD`: packets to containers and through the tunnel. The rules are in `DOCKER-USER`, which
-  Docker keeps, or in `FORWARD` itself where packets do not pass that chain, as with Docker's
+- `FORWARD`: packets to containers and through the tunnel. The rules go in `DOCKER-USER`, which
+  Docker preserves, or in `FORWARD` itself if packets do not traverse that chain, as with Docker's
   nftables backend.
-- `INPUT`: containers' DNS queries, and pings of other nodes. ufw drops both otherwise.
-- `PREROUTING` of the table `raw`: Docker 28.2 and later drops there what comes to a container's
-  address from anywhere but its bridge. New networks are made so that it does not (`is_open`); those
-  that an older engine has made need the accept.
-- Two chains of Docker's nftables backend, for such older networks. Docker rewrites them when
-  containers start and stop, and the next check adds the accepts again.
+- `INPUT`: DNS queries from containers and pings from other nodes, which ufw would drop.
+- `PREROUTING` of the `raw` table: Docker 28.2 and later drops packets to a container's address
+  that do not come from its bridge. New networks are created without that drop (`is_open`);
+  networks created by an older engine need the accept rule.
+- Two chains of Docker's nftables backend, for those older networks. Docker rewrites them when
+  containers start and stop, and the next check adds the rules again.
 """
 
 from __future__ import annotations
@@ -31,30 +31,30 @@ DOCKER_RAW: Final = "raw-PREROUTING"
 _DOCKER_FORWARD: Final = f"filter-forward-in__{BRIDGE}"
 _DNS_PORT: Final = 53
 # What `accept_steps` has added for whichever subnet the node had, as `iptables -S` prints it.
-_OWN: Final = re.compile(
+_DRAY_RULE: Final = re.compile(
     rf"-A (?:(?:FORWARD|DOCKER-USER) -[io] (?:{BRIDGE}|{TUNNEL})"
     rf"|INPUT -d \S+ -i {BRIDGE} -p (?:udp -m udp|tcp -m tcp) --dport {_DNS_PORT}"
     rf"|INPUT -d \S+ -i {TUNNEL} -p icmp -m icmp --icmp-type 8"
     rf"|PREROUTING -d \S+ -i {TUNNEL}) -j ACCEPT"
 )
-_OWN_HANDLE: Final = re.compile(rf'iifname "{TUNNEL}" ip daddr \S+ accept # handle (\d+)')
+_DRAY_RULE_HANDLE: Final = re.compile(rf'iifname "{TUNNEL}" ip daddr \S+ accept # handle (\d+)')
 
 
 def accept_steps(layout: Layout, observed: Observed) -> Iterator[Step]:
-    """Yield the rules that are missing in the machine's other firewalls."""
-    yield from _forwarded(observed)
-    yield from _to_the_node(layout, observed)
+    """Yield steps for the rules that are missing in the host's other firewall chains."""
+    yield from _plan_forward_rules(observed)
+    yield from _plan_input_rules(layout, observed)
     network = observed.docker_network
     if network is not None and not network.is_open:
-        yield from _past_docker(layout, observed)
+        yield from _plan_docker_bypass(layout, observed)
 
 
-def _forwarded(observed: Observed) -> Iterator[Step]:
+def _plan_forward_rules(observed: Observed) -> Iterator[Step]:
     chain = observed.forward_chain
     matches = [f"-o {BRIDGE}", f"-i {TUNNEL}", f"-o {TUNNEL}"]
     if chain == "FORWARD":
         matches.append(f"-i {BRIDGE}")  # Docker's own rules accept this otherwise
-    before_return = _until(observed.forward_rules, f"-A {chain} -j RETURN")
+    before_return = _rules_before(observed.forward_rules, f"-A {chain} -j RETURN")
     for match in matches:
         if f"-A {chain} {match} -j ACCEPT" not in before_return:
             yield Step(
@@ -64,7 +64,7 @@ def _forwarded(observed: Observed) -> Iterator[Step]:
             )
 
 
-def _to_the_node(layout: Layout, observed: Observed) -> Iterator[Step]:
+def _plan_input_rules(layout: Layout, observed: Observed) -> Iterator[Step]:
     gateway = f"-d {layout.gateway}/32"
     names = "the machine's firewall does not accept containers' DNS queries"
     for rule, problem in (
@@ -79,11 +79,11 @@ def _to_the_node(layout: Layout, observed: Observed) -> Iterator[Step]:
             yield Step(StepKind.ACCEPT_RULE, f"-I INPUT {rule}", problem)
 
 
-def _past_docker(layout: Layout, observed: Observed) -> Iterator[Step]:
+def _plan_docker_bypass(layout: Layout, observed: Observed) -> Iterator[Step]:
     problem = "Docker drops what other nodes send to containers of this node"
     if observed.raw_rules is not None:
         rule = f"PREROUTING -d {layout.subnet} -i {TUNNEL} -j ACCEPT"
-        if f"-A {rule}" not in _until(observed.raw_rules, "-j DROP"):
+        if f"-A {rule}" not in _rules_before(observed.raw_rules, "-j DROP"):
             yield Step(StepKind.ACCEPT_RULE, f"-t raw -I {rule}", problem)
     for chain, rule in (
         (DOCKER_RAW, f'iifname "{TUNNEL}" ip daddr {layout.subnet} accept'),
@@ -95,17 +95,17 @@ def _past_docker(layout: Layout, observed: Observed) -> Iterator[Step]:
             yield Step(StepKind.DOCKER_RULE, command, f"{problem} ({chain})")
 
 
-def _until(rules: Sequence[str], end: str) -> Sequence[str]:
-    """Return the rules before the first one with this end."""
+def _rules_before(rules: Sequence[str], end: str) -> Sequence[str]:
+    """Return the rules before the first one that ends with `end`."""
     at = next((at for at, rule in enumerate(rules) if rule.endswith(end)), len(rules))
     return rules[:at]
 
 
 def own_accepts(rules: Iterable[str]) -> list[str]:
-    """Return the rules that are dray's among those of iptables' chains; see `Observed`."""
-    return [rule for rule in rules if _OWN.fullmatch(rule)]
+    """Return dray's own rules among iptables rules; see `Observed`."""
+    return [rule for rule in rules if _DRAY_RULE.fullmatch(rule)]
 
 
 def own_handles(listing: str) -> list[int]:
     """Return the handles of dray's rules in `DOCKER_RAW`, as `nft -a list chain` printed it."""
-    return [int(match[1]) for match in _OWN_HANDLE.finditer(listing)]
+    return [int(match[1]) for match in _DRAY_RULE_HANDLE.finditer(listing)]

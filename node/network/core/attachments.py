@@ -1,4 +1,4 @@
-"""The attached tasks of this node with their addresses and ports, and the file that keeps them."""
+"""Models the IP addresses and host ports of this node's tasks, and their on-disk format."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ _FORMAT: Final = 1
 
 @dataclass(frozen=True, slots=True)
 class AttachedTask:
-    """A task that is attached.
+    """A task that is attached to the cluster network.
 
     Attributes:
-        service: Its service; empty names: not known.
-        filtered: What the nftables table has of it.
-        ports: Its ports of the node (host mode).
+        service: Its service; the names are empty if it is unknown.
+        filtered: Its data in the nftables table.
+        ports: Its host-mode published ports.
     """
 
     service: ServiceKey
@@ -71,7 +71,7 @@ def released(attachments: Attachments, task_id: TaskId, now_unix_s: float) -> At
 
 
 def pack(attachments: Attachments) -> bytes:
-    """Return the content of the file."""
+    """Serialise the attachments as the content of addresses.json."""
     tasks = {
         task_id: {
             "project": task.service.project,
@@ -97,7 +97,7 @@ def pack(attachments: Attachments) -> bytes:
 
 
 def unpack(data: bytes | None, subnet: str) -> Attachments:
-    """Return the state that a file has of a subnet.
+    """Parse addresses.json for a subnet.
 
     A damaged file, or one of another subnet, counts as none: running containers are adopted with
     the addresses that the engine reports.
@@ -113,19 +113,19 @@ def unpack(data: bytes | None, subnet: str) -> Attachments:
             resting={str(k): float(v) for k, v in content["resting"].items()},
             last=str(content["last"]),
         )
-        tasks = {TaskId(str(k)): _task(v) for k, v in content["tasks"].items()}
+        tasks = {TaskId(str(k)): _parse_task(v) for k, v in content["tasks"].items()}
     except (ValueError, KeyError, TypeError, AttributeError):
         return empty
     return Attachments(pool, tasks)
 
 
-def _task(content: Mapping[str, Any]) -> AttachedTask:
+def _parse_task(content: Mapping[str, Any]) -> AttachedTask:
     return AttachedTask(
         ServiceKey(str(content["project"]), str(content["service"])),
         LocalTask(
             str(content["address"]),
             str(content["mac_address"]),
-            tuple(str(each) for each in content["networks"]),
+            tuple(str(network) for network in content["networks"]),
             bool(content["may_leave"]),
         ),
         tuple(HeldPort(str(p), str(h), int(n), int(t)) for p, h, n, t in content["ports"]),

@@ -1,4 +1,4 @@
-"""Decides how long the network waits between two checks of the machine."""
+"""Computes the backoff between reconciliation checks of the host's network configuration."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ __all__ = ["INTERVAL_MAX_S", "INTERVAL_MIN_S", "QUIET_INTERVAL_MAX_S", "CheckInt
 
 INTERVAL_MIN_S: Final = 1.0  # however much changes
 INTERVAL_MAX_S: Final = 10.0
-QUIET_INTERVAL_MAX_S: Final = 5.0  # while containers come and go and checks find nothing amiss
+QUIET_INTERVAL_MAX_S: Final = 5.0  # while containers churn and checks find no problem
 CHECK_SHARE_MAX: Final = 0.1  # of the time that is spent checking while things keep changing
 
 
@@ -20,12 +20,12 @@ class CheckInterval:
         self._interval_s = INTERVAL_MIN_S
 
     def after(self, took_s: float, *, is_calm: bool, is_well: bool) -> float:
-        """Return the seconds until the next check may begin.
+        """Return the seconds until the next check may start.
 
         Args:
             took_s: How long the check took.
-            is_calm: Nothing had changed in the interval before it: it waited for a change.
-            is_well: It found nothing amiss.
+            is_calm: No change was pending before the check, so it had to wait for one.
+            is_well: The check found no problem.
         """
         doubled_s = min(2 * self._interval_s, QUIET_INTERVAL_MAX_S)
         self._interval_s = INTERVAL_MIN_S if is_calm or not is_well else doubled_s

@@ -1,10 +1,10 @@
-"""Allocates addresses of a node's subnet to its tasks.
+"""Allocates IP addresses from a node's subnet to its tasks (IPAM).
 
-Each node has a subnet of its own, so nodes cannot collide. The first address is the gateway's. A
-released address is reused after `REST_S`, because clients may have cached it, or after `REST_MIN_S`
-when no other is left.
+Each node has its own subnet, so nodes cannot collide. The first address is the gateway's. A
+released address is quarantined for `REST_S`, because clients may have cached it, or only for
+`REST_MIN_S` if no other address is left.
 
-`Pool` is immutable: each function returns the next one.
+`Pool` is immutable: each function returns a new one.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ __all__ = [
 ]
 
 REST_S: Final = 120.0  # for which resolvers and connection pools may cache an address
-REST_MIN_S: Final = 5.0  # gossip and dray's own DNS have forgotten it after two
+REST_MIN_S: Final = 5.0  # gossip and dray's DNS forget it within two seconds
 PREFIX_LENGTH_MIN: Final = 16  # of a node's subnet; 65,533 addresses
 PREFIX_LENGTH_MAX: Final = 29  # five addresses
 SEARCHED_MAX: Final = 2**16  # addresses; the rest of a larger IPv6 subnet is not used
@@ -43,7 +43,7 @@ _Network: TypeAlias = "ipaddress.IPv4Network | ipaddress.IPv6Network"
 
 @dataclass(frozen=True, slots=True)
 class Pool:
-    """Who holds which address of one subnet.
+    """The address allocations of one subnet.
 
     Attributes:
         subnet: The node's share of the cluster's range, CIDR.
@@ -112,9 +112,9 @@ def allocate(pool: Pool, task_id: TaskId, now_unix_s: float) -> Allocated | NoAd
     """
     if held := pool.held.get(task_id):
         return Allocated(pool, held)
-    found = _next_free(pool, now_unix_s) or _longest_rested(pool, now_unix_s)
-    if found is not None:
-        return _taken(pool, task_id, found)
+    address = _next_free(pool, now_unix_s) or _oldest_quarantined(pool, now_unix_s)
+    if address is not None:
+        return _assign(pool, task_id, address)
     oldest_s = min(pool.resting.values(), default=None)
     if oldest_s is None:
         return NoAddress(
@@ -131,7 +131,7 @@ def allocate(pool: Pool, task_id: TaskId, now_unix_s: float) -> Allocated | NoAd
 
 
 def adopt(pool: Pool, task_id: TaskId, address: str) -> Pool:
-    """Return the pool in which a task holds the address that its running container has.
+    """Return the pool with a task holding the address of its running container.
 
     The engine's word counts: another task loses the address. Without a change the pool itself is
     returned, as a daemon that starts calls this for every container.
@@ -140,7 +140,7 @@ def adopt(pool: Pool, task_id: TaskId, address: str) -> Pool:
         return pool
     held = {task: other for task, other in pool.held.items() if other != address}
     held[task_id] = address
-    return replace(pool, held=held, resting=_without(pool.resting, address))
+    return replace(pool, held=held, resting=_without_address(pool.resting, address))
 
 
 def release(pool: Pool, task_id: TaskId, now_unix_s: float) -> Pool:
@@ -153,14 +153,14 @@ def release(pool: Pool, task_id: TaskId, now_unix_s: float) -> Pool:
     return replace(pool, held=held, resting=resting)
 
 
-def _taken(pool: Pool, task_id: TaskId, address: str) -> Allocated:
+def _assign(pool: Pool, task_id: TaskId, address: str) -> Allocated:
     held = {**pool.held, task_id: address}
-    resting = _without(pool.resting, address)
+    resting = _without_address(pool.resting, address)
     return Allocated(replace(pool, held=held, resting=resting, last=address), address)
 
 
 def _next_free(pool: Pool, now_unix_s: float) -> str | None:
-    """Return the first address after the last allocated one that is free and has rested."""
+    """Return the next free, unquarantined address after the last allocated one."""
     network = _network(pool.subnet)
     base = int(network.network_address)
     # A release in the future was dated by a wrong clock, and must not block its address until then.
@@ -176,7 +176,7 @@ def _next_free(pool: Pool, now_unix_s: float) -> str | None:
     return None
 
 
-def _longest_rested(pool: Pool, now_unix_s: float) -> str | None:
+def _oldest_quarantined(pool: Pool, now_unix_s: float) -> str | None:
     ready = [
         (since_s, address)
         for address, since_s in pool.resting.items()
@@ -196,7 +196,7 @@ def _is_allocatable(pool: Pool, address: str) -> bool:
     return number in network and number not in reserved
 
 
-def _without(resting: Mapping[str, float], address: str) -> Mapping[str, float]:
+def _without_address(resting: Mapping[str, float], address: str) -> Mapping[str, float]:
     return {other: since_s for other, since_s in resting.items() if other != address}
 
 

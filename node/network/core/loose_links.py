@@ -1,7 +1,8 @@
-"""Tells the comings and goings of containers' interfaces from changes that need a check. Pure.
+"""Filters routine container veth events out of rtnetlink, so they trigger no network check.
 
-Each start and end of a container makes a dozen messages of rtnetlink, and a check runs seven
-programs. All that can be wrong with such an interface is that it stays outside the bridge.
+Each container start or exit causes a dozen rtnetlink messages, and a check runs seven programs. The
+only thing that can go wrong with such an interface is that it stays outside the bridge, so that is
+tracked. The module is pure.
 """
 
 from __future__ import annotations
@@ -21,31 +22,35 @@ _NEW_LINK, _DELETE_LINK = 16, 17
 _LINK: Final = struct.Struct("=B3xi8x")  # family, index
 _NAME, _MASTER, _EVENT = 3, 10, 44
 _FEATURES: Final = struct.pack("=I", 2)  # the event of a bridge that gains or loses a port
-_DOCKERS: Final = b"veth"  # how the names begin
+_VETH_PREFIX: Final = b"veth"  # Docker's interface name prefix
 
 
 class LooseLinks:
-    """The containers' interfaces that were outside a bridge in the last message about them."""
+    """The container interfaces that were outside any bridge in their last rtnetlink message."""
 
     def __init__(self) -> None:
         """Know of none."""
         self._since_s: dict[int, float] = {}  # by index, oldest first
 
     def note(self, datagram: bytes, now_s: float) -> bool:
-        """Take messages of rtnetlink; return whether all were about containers' interfaces."""
-        others = [kind for kind, _, body in messages(datagram) if not self._took(kind, body, now_s)]
+        """Process an rtnetlink datagram; return whether it needs no check."""
+        others = [
+            kind
+            for kind, _, body in messages(datagram)
+            if not self._track_message(kind, body, now_s)
+        ]
         return not others and len(self._since_s) <= LINKS_MAX
 
-    def _took(self, kind: int, body: bytes, now_s: float) -> bool:
+    def _track_message(self, kind: int, body: bytes, now_s: float) -> bool:
         if kind not in (_NEW_LINK, _DELETE_LINK) or len(body) < _LINK.size:
             return False
         family, index = _LINK.unpack_from(body)
-        found = attributes(body[_LINK.size :])
-        if not value(found, _NAME).startswith(_DOCKERS):
-            return value(found, _EVENT) == _FEATURES
-        if family:  # the bridge's word about its port; the interface's own follows
+        attrs = attributes(body[_LINK.size :])
+        if not value(attrs, _NAME).startswith(_VETH_PREFIX):
+            return value(attrs, _EVENT) == _FEATURES
+        if family:  # a bridge port message; the interface's own message follows
             return True
-        if kind == _DELETE_LINK or _MASTER in found:
+        if kind == _DELETE_LINK or _MASTER in attrs:
             self._since_s.pop(index, None)
         else:
             self._since_s.setdefault(index, now_s)

@@ -1,4 +1,4 @@
-"""Frames the messages of netlink, as linux/netlink.h has them."""
+"""Encodes and parses netlink messages and attributes, as defined in linux/netlink.h."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ __all__ = [
 
 HEADER: Final = struct.Struct("=IHHII")  # length, type, flags, sequence number, port
 ATTRIBUTE: Final = struct.Struct("=HH")  # length, type
-ACK: Final = 4  # a flag: the kernel answers also if all is well
+ACK: Final = 4  # a flag: the kernel also responds on success
 
 _REQUEST: Final = 1
 _TYPE_BITS: Final = 0x3FFF
@@ -42,7 +42,7 @@ def messages(data: bytes) -> Iterator[tuple[int, int, bytes]]:
 
 
 def error_number(answer: bytes) -> int:
-    """Return what the body of an acknowledgement, or of the end of a dump, says; 0: all is well."""
+    """Return the errno in the body of an acknowledgement or end of dump; 0 means success."""
     return -int(_STATUS.unpack_from(answer)[0])
 
 
@@ -53,18 +53,18 @@ def aligned(length: int) -> int:
 
 def attributes(data: bytes) -> dict[int, bytes]:
     """Return attributes by type, each with its header and padding."""
-    found, at = {}, 0
+    by_type, at = {}, 0
     while at + ATTRIBUTE.size <= len(data):
         length, kind = ATTRIBUTE.unpack_from(data, at)
         end = at + aligned(max(length, ATTRIBUTE.size))
-        found[kind & _TYPE_BITS], at = data[at:end], end
-    return found
+        by_type[kind & _TYPE_BITS], at = data[at:end], end
+    return by_type
 
 
 def value(found: dict[int, bytes], first: int, *below: int) -> bytes:
     """Return the value of a nested attribute; empty without one."""
-    whole = found.get(first)
-    if whole is None:
+    attribute = found.get(first)
+    if attribute is None:
         return b""
-    inner = whole[ATTRIBUTE.size : ATTRIBUTE.unpack_from(whole)[0]]
+    inner = attribute[ATTRIBUTE.size : ATTRIBUTE.unpack_from(attribute)[0]]
     return value(attributes(inner), *below) if below else inner

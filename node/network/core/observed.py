@@ -1,4 +1,4 @@
-"""The observed state of a machine's network, parsed from the output of its tools."""
+"""Parses the host's current network state from the output of ip, bridge, iptables and nft."""
 
 from __future__ import annotations
 
@@ -87,19 +87,19 @@ class Route:
 
 @dataclass(frozen=True, slots=True)
 class DockerNetwork:
-    """dray's network as the engine knows it.
+    """dray's bridge network, as the Docker Engine reports it.
 
     Attributes:
         subnet: CIDR.
         gateway: The bridge's address.
-        bridge: Name of its interface.
-        mtu: Of its containers, bytes.
-        masquerades: Whether Docker translates its containers' addresses to the machine's.
-        containers: Names of those that are attached and run.
-        is_open: Whether Docker lets everything in that comes to its containers from outside
-            (gateway mode `nat-unprotected`).
-        is_kept: Whether containers belong to it, running or not: they would not start with another
-            one.
+        bridge: The bridge's interface name.
+        mtu: The containers' MTU, in bytes.
+        masquerades: Whether Docker masquerades the containers' traffic.
+        containers: Names of the attached, running containers.
+        is_open: Whether Docker admits all external traffic to the containers (gateway mode
+            `nat-unprotected`).
+        is_kept: Whether containers, running or not, belong to it; they could not start with a
+            recreated network.
     """
 
     subnet: str
@@ -114,26 +114,25 @@ class DockerNetwork:
 
 @dataclass(frozen=True, slots=True)
 class Observed:
-    """Everything that a plan depends on, read at one moment.
+    """A snapshot of the host's network state: everything that a plan depends on.
 
     Attributes:
         links: Interfaces by name.
         routes: Routes of the main table.
-        sysctls: Kernel settings by name, as far as they exist.
-        forward_chain: Chain of iptables in which rules for forwarded packets belong:
-            "DOCKER-USER", or "FORWARD" without Docker's.
+        sysctls: The sysctls that exist, by name.
+        forward_chain: The iptables chain for forwarded packets: "DOCKER-USER", or "FORWARD" if
+            Docker's is not used.
         forward_rules: Its rules, as `iptables -S` prints them.
-        is_engine_there: Whether the Docker Engine answers.
-        docker_network: dray's network there; None: it does not exist or is not known.
-        strays: Interfaces of containers of that network that are no port of its bridge.
-        is_table_whole: Whether dray's nftables table is what was written last.
-        neighbours: The tunnel's permanent neighbours: hardware addresses by IPv4 address.
-        ends: The tunnel's forwarding table: nodes' addresses by hardware address.
-        input_rules: Rules of iptables' chain INPUT, as `-S` prints them.
-        raw_rules: Rules of the chain PREROUTING in the table `raw`; None: the kernel has no such
-            table.
-        docker_chains: Chains of the table that Docker writes with its nftables backend, by name.
-        opens_networks: Whether the engine can make networks that are open (Docker 28 and later).
+        is_engine_there: Whether the Docker Engine responds.
+        docker_network: dray's Docker network; None if it is missing or unknown.
+        strays: Interfaces of that network's containers that are not attached to its bridge.
+        is_table_whole: Whether dray's nftables table is still what was last written.
+        neighbours: The tunnel's permanent neighbours: MAC addresses by IPv4 address.
+        ends: The tunnel's forwarding database (FDB): node addresses by MAC address.
+        input_rules: Rules of the iptables chain INPUT, as `-S` prints them.
+        raw_rules: Rules of PREROUTING in the `raw` table; None if the kernel has no such table.
+        docker_chains: Chains of Docker's nftables backend, by name.
+        opens_networks: Whether the engine supports `nat-unprotected` (Docker 28 and later).
     """
 
     links: Mapping[str, Link]
@@ -159,11 +158,11 @@ def parse_links(text: str) -> dict[str, Link]:
     Raises:
         PeerMisbehaved: It printed something else.
     """
-    links = (_link(item) for item in _items(text, "ip address"))
+    links = (_parse_link(item) for item in _parse_json_list(text, "ip address"))
     return {link.name: link for link in links}
 
 
-def _link(item: _Json) -> Link:
+def _parse_link(item: _Json) -> Link:
     info = cast("_Json", item.get("linkinfo") or {})
     details = cast("_Json", info.get("info_data") or {})
     addresses = cast("list[_Json]", item.get("addr_info") or [])
@@ -173,9 +172,9 @@ def _link(item: _Json) -> Link:
         mtu=int(str(item.get("mtu", 0))),
         is_up="UP" in cast("list[str]", item.get("flags") or []),
         addresses=tuple(
-            f"{each['local']}/{each['prefixlen']}"
-            for each in addresses
-            if each.get("family") == "inet"
+            f"{address['local']}/{address['prefixlen']}"
+            for address in addresses
+            if address.get("family") == "inet"
         ),
         hardware=str(item.get("address", "")),
         index=int(str(item.get("ifindex", 0))),
@@ -194,10 +193,10 @@ def parse_routes(text: str) -> tuple[Route, ...]:
     Raises:
         PeerMisbehaved: It printed something else.
     """
-    return tuple(_route(item) for item in _items(text, "ip route"))
+    return tuple(_parse_route(item) for item in _parse_json_list(text, "ip route"))
 
 
-def _route(item: _Json) -> Route:
+def _parse_route(item: _Json) -> Route:
     metrics = cast("list[_Json]", item.get("metrics") or [{}])
     return Route(
         destination=str(item.get("dst", "")),
@@ -216,37 +215,37 @@ def parse_neighbours(text: str) -> dict[str, str]:
     Raises:
         PeerMisbehaved: It printed something else.
     """
-    items = _items(text, "ip neighbour")
+    items = _parse_json_list(text, "ip neighbour")
     return {str(item["dst"]): str(item["lladdr"]) for item in items if "lladdr" in item}
 
 
 def parse_ends(text: str) -> dict[str, str]:
-    """Return the entries that `bridge -j fdb show` printed: ends of a tunnel by hardware address.
+    """Parse `bridge -j fdb show` into tunnel endpoint addresses by MAC address.
 
     Raises:
         PeerMisbehaved: It printed something else.
     """
-    items = _items(text, "bridge fdb")
+    items = _parse_json_list(text, "bridge fdb")
     return {str(item["mac"]): str(item["dst"]) for item in items if "dst" in item}
 
 
 def parse_rules(text: str) -> dict[str, tuple[str, ...]]:
     """Return the rules that `iptables -S` printed, by chain."""
-    found: dict[str, list[str]] = {}
+    by_chain: dict[str, list[str]] = {}
     for line in text.splitlines():
         if line.startswith("-A "):
-            found.setdefault(line.split()[1], []).append(line.strip())
-    return {chain: tuple(rules) for chain, rules in found.items()}
+            by_chain.setdefault(line.split()[1], []).append(line.strip())
+    return {chain: tuple(rules) for chain, rules in by_chain.items()}
 
 
-def _items(text: str, command: str) -> list[_Json]:
+def _parse_json_list(text: str, command: str) -> list[_Json]:
     try:
-        found = json.loads(text or "[]")
+        parsed = json.loads(text or "[]")
     except ValueError as error:
         raise PeerMisbehaved(f"{command} printed no JSON: {error}") from error
-    if not isinstance(found, list):
+    if not isinstance(parsed, list):
         raise PeerMisbehaved(f"{command} printed no list")
-    return [item for item in found if isinstance(item, dict)]
+    return [item for item in parsed if isinstance(item, dict)]
 
 
 def table_chains(listing: str, table: str) -> dict[str, str]:
@@ -257,15 +256,15 @@ def table_chains(listing: str, table: str) -> dict[str, str]:
         table: Its family and name.
     """
     _, _, rest = f"\n{listing}".partition(f"\ntable {table} {{")
-    own, _, _ = rest.partition("\n}\n")
-    return {match[1]: match[2] for match in _CHAIN.finditer(f"{own}\n")}
+    table_text, _, _ = rest.partition("\n}\n")
+    return {match[1]: match[2] for match in _CHAIN.finditer(f"{table_text}\n")}
 
 
 def set_elements(listing: str) -> frozenset[str]:
     """Return the elements of a set that `nft list set` printed."""
     match = _ELEMENTS.search(listing)
-    found = match[1].split(",") if match else ()
-    return frozenset(text for element in found if (text := element.strip()))
+    elements = match[1].split(",") if match else ()
+    return frozenset(text for element in elements if (text := element.strip()))
 
 
 def unbridged_links(links: Mapping[str, Link]) -> tuple[Link, ...]:
@@ -295,5 +294,5 @@ def strays(links: Mapping[str, Link], ends: Collection[int]) -> tuple[str, ...]:
 def links_with(address: str, links: Mapping[str, Link]) -> Iterator[Link]:
     """Yield the interfaces that have an address."""
     for link in links.values():
-        if any(each.partition("/")[0] == address for each in link.addresses):
+        if any(cidr.partition("/")[0] == address for cidr in link.addresses):
             yield link

@@ -1,12 +1,13 @@
-"""Plans what has to be changed on a machine so that its containers reach all others.
+"""Plans the host changes that the overlay network needs: bridge, tunnel, routes and sysctls.
 
-`plan` compares the wanted state with the observed one and returns steps, each with a sentence that
-says what is wrong. The node carries them out, and `dray node doctor` prints them. On a machine in
-order there are none. What only a person can repair is in `blocked`, and then nothing is changed.
+`plan` compares the desired state with the observed one and returns steps, each with a description
+of the problem. The node applies them, and `dray node doctor` prints them. A correctly configured
+host needs none. Problems that only an operator can fix are in `blocked`, and then nothing is
+changed.
 
-The tunnel between nodes is one VXLAN device without learning. It has three static entries for each
-peer: a route to the peer's subnet over the subnet's first address, which no container has; that
-address as a permanent neighbour; and the node behind the neighbour's hardware address.
+The tunnel between nodes is one VXLAN device without learning. It has three static entries per peer:
+a route to the peer's subnet via the subnet's first address, which no container has; a permanent
+neighbour entry for that address; and an FDB entry from its MAC address to the node.
 """
 
 from __future__ import annotations
@@ -57,17 +58,19 @@ SYSCTLS: Final = {
     f"net.ipv4.conf.{TUNNEL}.route_localnet": "1",
 }
 _NO_MTUS: Final[Mapping[str, int]] = MappingProxyType({})
-_FILTERED_BRIDGE: Final = "net.bridge.bridge-nf-call-iptables"  # exists once br_netfilter is loaded
+_BRIDGE_NETFILTER_SYSCTL: Final = (
+    "net.bridge.bridge-nf-call-iptables"  # exists once br_netfilter is loaded
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What to do, in order, and what is in the way.
+    """The repair steps, in order, and what prevents them.
 
     Attributes:
-        steps: What the node does by itself; none when everything is in order.
-        blocked: What a person has to do first, a sentence each; then `steps` is empty.
-        waiting: What cannot be done at the moment, such as while Docker is away.
+        steps: Changes that the node applies itself; empty if all is correct.
+        blocked: Problems that an operator must fix first; then `steps` is empty.
+        waiting: Problems that cannot be fixed right now, for example while Docker is down.
     """
 
     steps: tuple[Step, ...] = ()
@@ -90,33 +93,33 @@ def docker_network(config: NetworkConfig, mtu: int) -> DockerNetwork:
 def plan(
     config: NetworkConfig, observed: Observed, path_mtus: Mapping[str, int] = _NO_MTUS
 ) -> Plan:
-    """Return what to do.
+    """Return the steps that bring the host's network to the desired state.
 
-    While the engine's network is missing, only that is planned: observe and plan again afterwards.
+    If the Docker network is missing, only its creation is planned: observe and plan again
+    afterwards.
 
     Args:
-        config: What the network should be.
-        observed: What the machine looks like.
-        path_mtus: Subnets of peers that only smaller packets reach than the interfaces allow, with
-            the size of the largest, bytes.
+        config: The desired network.
+        observed: The host's current state.
+        path_mtus: Path MTUs in bytes, by peer subnet, where they are below the interface MTU.
     """
-    blocked = tuple(_blocked(config, observed))
+    blocked = tuple(_find_blockers(config, observed))
     if blocked:
         return Plan(blocked=blocked)
     mtu = _container_mtu(config, observed)
-    steps = list(_modules(observed))
+    steps = list(_plan_modules(observed))
     waiting: tuple[str, ...] = ()
     if BRIDGE not in observed.links or _network_differs(config, observed, mtu):
         if observed.is_engine_there:
             # Without forwarding Docker's nftables backend refuses to make a network.
-            steps += _sysctls(observed, ("net.ipv4.ip_forward",))
-            return Plan((*steps, *_docker(config, observed, mtu)))
+            steps += _plan_sysctls(observed, ("net.ipv4.ip_forward",))
+            return Plan((*steps, *_plan_docker_network(config, observed, mtu)))
         waiting = ("the Docker Engine does not answer, and the containers' bridge does not exist",)
     else:
-        steps += _bridge(config, observed)
-    steps += _tunnel(config, observed, mtu)
-    steps += _routes(config, observed, path_mtus, has_bridge=not waiting)
-    steps += _sysctls(observed)
+        steps += _plan_bridge(config, observed)
+    steps += _plan_tunnel(config, observed, mtu)
+    steps += _plan_routes(config, observed, path_mtus, has_bridge=not waiting)
+    steps += _plan_sysctls(observed)
     steps += accept_steps(layout(config), observed)
     if not observed.is_table_whole:
         steps.append(Step(StepKind.TABLE, "", "the filter and balancing rules are missing"))
@@ -132,7 +135,7 @@ def machine_routes(routes: Iterable[Route]) -> list[MachineRoute]:
     ]
 
 
-def _blocked(config: NetworkConfig, observed: Observed) -> Iterator[str]:
+def _find_blockers(config: NetworkConfig, observed: Observed) -> Iterator[str]:
     if ipaddress.ip_address(config.address).version != 4:
         yield (
             f"the advertised address {config.address} is IPv6, and tunnels between nodes need "
@@ -149,15 +152,15 @@ def _blocked(config: NetworkConfig, observed: Observed) -> Iterator[str]:
         own_devices=frozenset({BRIDGE, TUNNEL}),
         peers=(config.address, *(peer.address for peer in config.peers)),
     )
-    yield from _bridge_taken(config, observed)
+    yield from _find_bridge_conflicts(config, observed)
 
 
-def _bridge_taken(config: NetworkConfig, observed: Observed) -> Iterator[str]:
-    found = observed.docker_network
-    if found is not None and found.containers and found.subnet != config.subnet:
-        names = ", ".join(found.containers[:3])
+def _find_bridge_conflicts(config: NetworkConfig, observed: Observed) -> Iterator[str]:
+    network = observed.docker_network
+    if network is not None and network.containers and network.subnet != config.subnet:
+        names = ", ".join(network.containers[:3])
         yield (
-            f"the Docker network {DOCKER_NETWORK} has the subnet {found.subnet}, but this "
+            f"the Docker network {DOCKER_NETWORK} has the subnet {network.subnet}, but this "
             f"node's is {config.subnet}, and containers are attached to it ({names}): "
             "remove them"
         )
@@ -171,8 +174,8 @@ def _container_mtu(config: NetworkConfig, observed: Observed) -> int:
     return max(MTU_MIN, (underlay.mtu if underlay else 1_500) - ENCAPSULATION_BYTES)
 
 
-def _modules(observed: Observed) -> Iterator[Step]:
-    if _FILTERED_BRIDGE not in observed.sysctls:
+def _plan_modules(observed: Observed) -> Iterator[Step]:
+    if _BRIDGE_NETFILTER_SYSCTL not in observed.sysctls:
         yield Step(
             StepKind.MODULE,
             "br_netfilter",
@@ -182,17 +185,22 @@ def _modules(observed: Observed) -> Iterator[Step]:
 
 
 def _network_differs(config: NetworkConfig, observed: Observed, mtu: int) -> bool:
-    found = observed.docker_network
+    network = observed.docker_network
     if not observed.is_engine_there:
         return False
-    if found is None:
+    if network is None:
         return True
     wanted = docker_network(config, mtu)
     # A network in use keeps its MTU: containers would have to be recreated.
-    is_same_mtu = found.mtu == mtu or bool(found.containers)
-    if observed.opens_networks and not (found.is_open or found.containers or found.is_kept):
+    is_same_mtu = network.mtu == mtu or bool(network.containers)
+    if observed.opens_networks and not (network.is_open or network.containers or network.is_kept):
         return True
-    return not is_same_mtu or (found.subnet, found.gateway, found.bridge, found.masquerades) != (
+    return not is_same_mtu or (
+        network.subnet,
+        network.gateway,
+        network.bridge,
+        network.masquerades,
+    ) != (
         wanted.subnet,
         wanted.gateway,
         wanted.bridge,
@@ -200,7 +208,7 @@ def _network_differs(config: NetworkConfig, observed: Observed, mtu: int) -> boo
     )
 
 
-def _docker(config: NetworkConfig, observed: Observed, mtu: int) -> Iterator[Step]:
+def _plan_docker_network(config: NetworkConfig, observed: Observed, mtu: int) -> Iterator[Step]:
     if observed.docker_network is not None and _network_differs(config, observed, mtu):
         yield Step(
             StepKind.REMOVE_DOCKER_NETWORK,
@@ -218,7 +226,7 @@ def _docker(config: NetworkConfig, observed: Observed, mtu: int) -> Iterator[Ste
     )
 
 
-def _bridge(config: NetworkConfig, observed: Observed) -> Iterator[Step]:
+def _plan_bridge(config: NetworkConfig, observed: Observed) -> Iterator[Step]:
     bridge = observed.links[BRIDGE]
     address = layout(config).gateway_interface
     hardware = hardware_address(layout(config).gateway)
@@ -256,20 +264,20 @@ def _bridge(config: NetworkConfig, observed: Observed) -> Iterator[Step]:
         )
 
 
-def _tunnel(config: NetworkConfig, observed: Observed, mtu: int) -> Iterator[Step]:
-    found = observed.links.get(TUNNEL)
-    is_right = found is not None and _is_our_tunnel(found, config)
-    if found is not None and not is_right:
+def _plan_tunnel(config: NetworkConfig, observed: Observed, mtu: int) -> Iterator[Step]:
+    tunnel = observed.links.get(TUNNEL)
+    is_right = tunnel is not None and _is_our_tunnel(tunnel, config)
+    if tunnel is not None and not is_right:
         problem = f"the tunnel {TUNNEL} has wrong options"
         yield Step(StepKind.IP, f"link delete {TUNNEL}", problem)
     if not is_right:
         yield Step(
             StepKind.IP,
-            f"link add {TUNNEL} address {_tunnel_hardware(config.subnet)} type vxlan "
+            f"link add {TUNNEL} address {_tunnel_mac(config.subnet)} type vxlan "
             f"id {TUNNEL_ID} dstport {TUNNEL_PORT} local {config.address} nolearning noudpcsum",
             f"the tunnel {TUNNEL} to the other nodes is missing",
         )
-    if not is_right or (found is not None and (found.mtu != mtu or not found.is_up)):
+    if not is_right or (tunnel is not None and (tunnel.mtu != mtu or not tunnel.is_up)):
         yield Step(
             StepKind.IP,
             f"link set {TUNNEL} mtu {mtu} up",
@@ -287,7 +295,7 @@ def _is_our_tunnel(link: Link, config: NetworkConfig) -> bool:
     }
     return (
         link.kind == "vxlan"
-        and link.hardware == _tunnel_hardware(config.subnet)
+        and link.hardware == _tunnel_mac(config.subnet)
         and all(link.details.get(name) == value for name, value in wanted.items())
         # iproute2 before 6.4 leaves out flags that are off.
         and all(link.details.get(name, "false") == "false" for name in ("external", "gpe"))
@@ -295,24 +303,24 @@ def _is_our_tunnel(link: Link, config: NetworkConfig) -> bool:
 
 
 @functools.lru_cache(maxsize=4_096)  # called for every peer in every check
-def _router(subnet: str) -> str:
+def _next_hop(subnet: str) -> str:
     """Return the address that stands for a node in its peers' routes: the subnet's first one."""
     return str(ipaddress.ip_network(subnet)[0])
 
 
 @functools.lru_cache(maxsize=4_096)
-def _tunnel_hardware(subnet: str) -> str:
+def _tunnel_mac(subnet: str) -> str:
     """Return the hardware address of a node's end of the tunnel."""
-    return hardware_address(_router(subnet))
+    return hardware_address(_next_hop(subnet))
 
 
-def _routes(
+def _plan_routes(
     config: NetworkConfig, observed: Observed, path_mtus: Mapping[str, int], *, has_bridge: bool
 ) -> Iterator[Step]:
     gateway = layout(config).gateway
-    found = {(route.destination, route.metric): route for route in observed.routes}
+    routes = {(route.destination, route.metric): route for route in observed.routes}
     guard = Route(config.range_cidr, kind="unreachable", metric=GUARD_METRIC)
-    if found.get((guard.destination, guard.metric)) is None:
+    if routes.get((guard.destination, guard.metric)) is None:
         yield Step(
             StepKind.IP,
             f"route replace unreachable {config.range_cidr} metric {GUARD_METRIC}",
@@ -330,17 +338,17 @@ def _routes(
         ),
     ):
         route = Route(destination, BRIDGE, source=gateway, metric=metric)
-        if found.get((destination, metric)) != route:
+        if routes.get((destination, metric)) != route:
             yield Step(
                 StepKind.IP,
                 f"route replace {destination} dev {BRIDGE} src {gateway} metric {metric}",
                 problem,
             )
-    yield from _peers(config, observed, path_mtus)
+    yield from _plan_peers(config, observed, path_mtus)
 
 
 @dataclass(frozen=True, slots=True)
-class _Entries:
+class _TunnelEntries:
     """The tunnel's entries.
 
     Attributes:
@@ -365,82 +373,84 @@ def peer_steps(
     if replace(before, peers=()) != replace(config, peers=()):
         return None
     subnets = {peer.subnet for peer in {*before.peers} ^ {*config.peers}}
-    old, new = (_only(subnets, each) for each in (before, config))
-    return tuple(_entry_steps(_wanted_entries(old, path_mtus), _wanted_entries(new, path_mtus)))
+    old, new = (_filter_peers(subnets, version) for version in (before, config))
+    return tuple(
+        _diff_tunnel_entries(_wanted_entries(old, path_mtus), _wanted_entries(new, path_mtus))
+    )
 
 
-def _only(subnets: Collection[str], config: NetworkConfig) -> NetworkConfig:
-    """Return a configuration with the peers of some subnets alone."""
+def _filter_peers(subnets: Collection[str], config: NetworkConfig) -> NetworkConfig:
+    """Return a configuration with only the peers in these subnets."""
     return replace(config, peers=tuple(peer for peer in config.peers if peer.subnet in subnets))
 
 
-def _peers(
+def _plan_peers(
     config: NetworkConfig, observed: Observed, path_mtus: Mapping[str, int]
 ) -> Iterator[Step]:
     tunnel = observed.links.get(TUNNEL)
     if tunnel is None or not _is_our_tunnel(tunnel, config):
-        found = _Entries({}, {}, {})  # the kernel drops them with the device
+        actual = _TunnelEntries({}, {}, {})  # the kernel drops them with the device
     elif not tunnel.is_up:
-        found = _Entries({}, {}, observed.ends)
+        actual = _TunnelEntries({}, {}, observed.ends)
     else:
         routes = {route.destination: route for route in observed.routes if route.device == TUNNEL}
-        found = _Entries(routes, observed.neighbours, observed.ends)
-    yield from _entry_steps(found, _wanted_entries(config, path_mtus))
+        actual = _TunnelEntries(routes, observed.neighbours, observed.ends)
+    yield from _diff_tunnel_entries(actual, _wanted_entries(config, path_mtus))
 
 
-def _wanted_entries(config: NetworkConfig, path_mtus: Mapping[str, int]) -> _Entries:
+def _wanted_entries(config: NetworkConfig, path_mtus: Mapping[str, int]) -> _TunnelEntries:
     source = layout(config).gateway
     routes: dict[str, Route] = {}
     neighbours: dict[str, str] = {}
     ends: dict[str, str] = {}
     for peer in config.peers:
         if peer.subnet and peer.node_id != config.node_id:
-            router = _router(peer.subnet)
+            router = _next_hop(peer.subnet)
             mtu = path_mtus.get(peer.subnet, 0)
             routes[peer.subnet] = Route(peer.subnet, TUNNEL, gateway=router, source=source, mtu=mtu)
-            neighbours[router] = _tunnel_hardware(peer.subnet)
+            neighbours[router] = _tunnel_mac(peer.subnet)
             ends[neighbours[router]] = peer.address
-    return _Entries(routes, neighbours, ends)
+    return _TunnelEntries(routes, neighbours, ends)
 
 
-def _entry_steps(found: _Entries, wanted: _Entries) -> Iterator[Step]:
-    for destination in sorted(found.routes.keys() - wanted.routes.keys()):
+def _diff_tunnel_entries(actual: _TunnelEntries, wanted: _TunnelEntries) -> Iterator[Step]:
+    for destination in sorted(actual.routes.keys() - wanted.routes.keys()):
         yield Step(
             StepKind.IP,
             f"route delete {destination} dev {TUNNEL}",
             f"the route to {destination} leads to a node that was removed",
         )
-    for router in sorted(found.neighbours.keys() - wanted.neighbours.keys()):
+    for router in sorted(actual.neighbours.keys() - wanted.neighbours.keys()):
         yield Step(
             StepKind.IP,
             f"neighbour delete {router} dev {TUNNEL}",
             f"the neighbour {router} in the tunnel is a node that was removed",
         )
-    for hardware in sorted(found.ends.keys() - wanted.ends.keys()):
+    for hardware in sorted(actual.ends.keys() - wanted.ends.keys()):
         yield Step(
             StepKind.BRIDGE,
-            f"fdb delete {hardware} dev {TUNNEL} dst {found.ends[hardware]} self",
-            f"the tunnel leads to {found.ends[hardware]}, a node that was removed",
+            f"fdb delete {hardware} dev {TUNNEL} dst {actual.ends[hardware]} self",
+            f"the tunnel leads to {actual.ends[hardware]}, a node that was removed",
         )
     for router, hardware in wanted.neighbours.items():
-        if found.neighbours.get(router) != hardware:
+        if actual.neighbours.get(router) != hardware:
             yield Step(
                 StepKind.IP,
                 f"neighbour replace {router} lladdr {hardware} dev {TUNNEL} nud permanent",
                 f"the neighbour {router} in the tunnel is missing",
             )
     for destination, route in wanted.routes.items():
-        if found.routes.get(destination) != route:
+        if actual.routes.get(destination) != route:
             yield Step(
                 StepKind.IP,
                 f"route replace {destination} via {route.gateway} dev {TUNNEL} onlink "
                 f"src {route.source}" + (f" mtu lock {route.mtu}" if route.mtu else ""),
                 f"the route to the containers of {destination} is missing"
-                if destination not in found.routes
+                if destination not in actual.routes
                 else f"the route to the containers of {destination} is wrong",
             )
     for hardware, address in wanted.ends.items():
-        if found.ends.get(hardware) != address:
+        if actual.ends.get(hardware) != address:
             yield Step(
                 StepKind.BRIDGE,
                 f"fdb replace {hardware} dev {TUNNEL} dst {address} self permanent",
@@ -448,7 +458,7 @@ def _entry_steps(found: _Entries, wanted: _Entries) -> Iterator[Step]:
             )
 
 
-def _sysctls(observed: Observed, names: Iterable[str] = tuple(SYSCTLS)) -> Iterator[Step]:
+def _plan_sysctls(observed: Observed, names: Iterable[str] = tuple(SYSCTLS)) -> Iterator[Step]:
     for name in names:
         value = SYSCTLS[name]
         if f".{BRIDGE}." in name and BRIDGE not in observed.links:

@@ -1,4 +1,4 @@
-"""The steps of a plan: single changes of the machine's network."""
+"""Defines the steps of a network repair plan; each is one change to the host's network."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ ENCAPSULATION_BYTES: Final = 50  # of the tunnel: IPv4 20, UDP 8, VXLAN 8, Ether
 
 
 class StepKind(enum.Enum):
-    """What carries a step out."""
+    """The tool or API that applies a step."""
 
     MODULE = 1
     """`command` is a kernel module to load."""
@@ -36,12 +36,12 @@ class StepKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One change.
+    """One change to the host's network.
 
     Attributes:
-        kind: What carries it out.
+        kind: How it is applied.
         command: Its argument; see `StepKind`.
-        problem: What is wrong, a sentence for people.
+        problem: The problem that it fixes, as a message for users.
     """
 
     kind: StepKind

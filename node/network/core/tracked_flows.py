@@ -1,7 +1,7 @@
-"""Finds connections in a dump of the kernel's connection tracking, and writes their deletions.
+"""Selects connections in a conntrack netlink dump and builds the messages that delete them.
 
-The formats are those of linux/netfilter/nfnetlink_conntrack.h. A machine may track a million
-connections, so a part of a dump is only taken apart if a wanted value occurs in it.
+The formats are those of linux/netfilter/nfnetlink_conntrack.h. A host may track a million
+connections, so a chunk of a dump is parsed only if it contains one of the wanted values.
 """
 
 from __future__ import annotations
@@ -36,28 +36,30 @@ class FlowFilter:
 
     def __init__(self, addresses: Iterable[str] = (), udp_ports: Iterable[int] = ()) -> None:
         """Take IPv4 addresses, and ports as clients name them."""
-        self._addresses = frozenset(ipaddress.IPv4Address(each).packed for each in addresses)
-        self._ports = frozenset(each.to_bytes(2, "big") for each in udp_ports)
+        self._addresses = frozenset(ipaddress.IPv4Address(address).packed for address in addresses)
+        self._ports = frozenset(port.to_bytes(2, "big") for port in udp_ports)
 
     def deletions(self, part: bytes) -> list[bytes]:
         """Return the body of a `DELETE` for each selected connection in a part of a dump."""
-        if not self._may_be_in(part):
+        if not self._may_match(part):
             return []
-        bodies = (body for _, _, body in messages(part) if self._may_be_in(body))
+        bodies = (body for _, _, body in messages(part) if self._may_match(body))
         flows = (attributes(body[len(IPV4) :]) for body in bodies)
         # With its id, so that a newer connection between the same ports stays.
         return [
-            IPV4 + b"".join(flow.get(each, b"") for each in (_ORIGINAL, _ID, _ZONE))
+            IPV4 + b"".join(flow.get(attribute, b"") for attribute in (_ORIGINAL, _ID, _ZONE))
             for flow in flows
             if _ORIGINAL in flow and self._selects(flow)  # without it a deletion is one of all
         ]
 
-    def _may_be_in(self, data: bytes) -> bool:
+    def _may_match(self, data: bytes) -> bool:
         pairs = (self._addresses, _SOURCES), (self._ports, _PORTS)
-        return any(wanted and not wanted.isdisjoint(found.findall(data)) for wanted, found in pairs)
+        return any(
+            wanted and not wanted.isdisjoint(pattern.findall(data)) for wanted, pattern in pairs
+        )
 
     def _selects(self, flow: dict[int, bytes]) -> bool:
-        sources = {value(flow, each, _ADDRESSES, _SOURCE) for each in (_ORIGINAL, _REPLY)}
+        sources = {value(flow, direction, _ADDRESSES, _SOURCE) for direction in (_ORIGINAL, _REPLY)}
         return bool(sources & self._addresses) or (
             value(flow, _ORIGINAL, _PROTOCOL, _NUMBER) == _UDP
             and value(flow, _ORIGINAL, _PROTOCOL, _TARGET_PORT) in self._ports

@@ -1,1 +1,1 @@
-"""Tests for `dray node doctor`: what passes between containers, nodes and the name server."""
+"""Connectivity tests between containers, nodes and the DNS server, for `dray node doctor`."""

@@ -1,7 +1,8 @@
-"""Tests what passes between this node, its containers and other nodes', for `dray node doctor`.
+"""Tests overlay connectivity and path MTU to other nodes, for `dray node doctor`.
 
-Pings of full size go from the node to each other node and to containers there, and from a network
-namespace like a container's (`container_probe.py`), which also sends a DNS query.
+Full-size pings go from this node to every other node and to some of its containers. They are
+repeated from a container-like network namespace (`container_probe.py`), which also sends a DNS
+query.
 """
 
 from __future__ import annotations
@@ -31,18 +32,18 @@ PINGED_MAX: Final = 3  # containers of one node: one may have ended meanwhile
 
 @dataclass(frozen=True, slots=True)
 class Connectivity:
-    """The results.
+    """The results of the connectivity test.
 
     Attributes:
-        tunnel_mtu: Size of the largest packet that was sent, bytes.
-        unreachable: Nodes that do not answer through the tunnel.
-        path_mtus: The largest packet that comes to a node and back, where that is a smaller one.
-        without_containers: Nodes that answer, but whose containers do not.
-        not_from_containers: Nodes that answer this node, but not its containers.
-        names: What a container gets for a DNS query; see `ContainerView`.
-        tools: Firewall tools in use here; see `admin_firewall.py`.
-        closed_input: Chains of nftables that drop what containers send to the node.
-        closed_forward: Those that drop what they send to each other.
+        tunnel_mtu: Size of the largest packet sent, in bytes.
+        unreachable: Nodes that do not respond through the tunnel.
+        path_mtus: The path MTU of each node for which it is below `tunnel_mtu`.
+        without_containers: Nodes that respond, but whose containers do not.
+        not_from_containers: Nodes that respond to this node, but not to its containers.
+        names: The result of a container's DNS query; see `ContainerView`.
+        tools: Firewall tools in use on this host; see `admin_firewall.py`.
+        closed_input: nftables chains that drop traffic from containers to the node.
+        closed_forward: nftables chains that drop traffic between containers.
     """
 
     tunnel_mtu: int = 0
@@ -59,7 +60,7 @@ class Connectivity:
 async def probe_connectivity(
     config: NetworkConfig, tunnel_mtu: int, known: Collection[str]
 ) -> Connectivity:
-    """Send what containers would send, and return what passes.
+    """Send test traffic as containers would, and return the results.
 
     Args:
         config: The node's network, on a machine where the plan finds nothing amiss.
@@ -75,26 +76,34 @@ async def probe_connectivity(
         if peer.subnet and peer.node_id != config.node_id
     }
     sizes = await passing_sizes(peers, tunnel_mtu)
-    heard = [address for address, size in sizes.items() if size]
-    containers = {address: _some_of(peers[address], config, known) for address in heard}
-    answers = await passing_sizes([each for some in containers.values() for each in some], 28)
-    own = [address for address in known if layout(config).is_own(address)]
+    responding = [address for address, size in sizes.items() if size]
+    containers = {
+        address: _sample_containers(peers[address], config, known) for address in responding
+    }
+    answers = await passing_sizes(
+        [container for sample in containers.values() for container in sample], 28
+    )
+    local_addresses = [address for address in known if layout(config).is_own(address)]
     inside: ContainerView = await asyncio.to_thread(
-        probe_as_container, layout(config), heard, tunnel_mtu, own
+        probe_as_container, layout(config), responding, tunnel_mtu, local_addresses
     )
     ruleset = await asyncio.to_thread(run_tool, "nft", "-s", "-t", "list", "ruleset")
     return Connectivity(
         tunnel_mtu,
         unreachable=tuple(peer for address, peer in peers.items() if not sizes[address]),
         path_mtus={
-            peers[each]: sizes[each] for each in heard if SIZE_MIN <= sizes[each] < tunnel_mtu
+            peers[address]: sizes[address]
+            for address in responding
+            if SIZE_MIN <= sizes[address] < tunnel_mtu
         },
         without_containers=tuple(
             peers[address]
-            for address, some in containers.items()
-            if some and not any(answers[each] for each in some)
+            for address, sample in containers.items()
+            if sample and not any(answers[container] for container in sample)
         ),
-        not_from_containers=tuple(peers[address] for address in heard if not inside.sizes[address]),
+        not_from_containers=tuple(
+            peers[address] for address in responding if not inside.sizes[address]
+        ),
         names=inside.names,
         tools=await asyncio.to_thread(active_tools),
         closed_input=closing_chains(ruleset, "input"),
@@ -102,14 +111,16 @@ async def probe_connectivity(
     )
 
 
-def _some_of(peer: NetworkPeer, config: NetworkConfig, known: Collection[str]) -> list[str]:
+def _sample_containers(
+    peer: NetworkPeer, config: NetworkConfig, known: Collection[str]
+) -> list[str]:
     """Return a few containers of another node."""
-    there = Layout(peer.subnet, config.range_cidr, config.vip_range_cidr)
-    return [address for address in sorted(known) if there.is_own(address)][:PINGED_MAX]
+    peer_layout = Layout(peer.subnet, config.range_cidr, config.vip_range_cidr)
+    return [address for address in sorted(known) if peer_layout.is_own(address)][:PINGED_MAX]
 
 
 def connectivity_problems(config: NetworkConfig, found: Connectivity) -> Iterator[tuple[str, str]]:
-    """Yield what does not pass, a sentence each, with its repair."""
+    """Yield (problem, suggested fix) for each failed test."""
     opened = open_ports((f"{TUNNEL_PORT}/udp",), found.tools)
     for peer in found.unreachable:
         yield (
@@ -136,18 +147,18 @@ def connectivity_problems(config: NetworkConfig, found: Connectivity) -> Iterato
         match = f'iifname "{BRIDGE}" meta l4proto {{ tcp, udp }} th dport 53 accept'
         yield (
             f"containers' DNS queries to {resolver} are dropped",
-            _accept_in(found.closed_input, match),
+            _suggest_accept_rules(found.closed_input, match),
         )
     for peer in found.not_from_containers:
         match = f'iifname {{ "{BRIDGE}", "{TUNNEL}" }} accept'
         yield (
             f"the node {peer.address} can reach this one, but not its containers",
-            _accept_in(found.closed_forward, match),
+            _suggest_accept_rules(found.closed_forward, match),
         )
 
 
-def _accept_in(chains: tuple[str, ...], match: str) -> str:
-    """Return the commands that accept packets in chains of the administrator's."""
+def _suggest_accept_rules(chains: tuple[str, ...], match: str) -> str:
+    """Return the commands that add an accept rule to the administrator's chains."""
     commands = [f"nft 'insert rule {chain} {match}'" for chain in chains]
     if not commands:
         return "find the rule that drops them: nft list ruleset"

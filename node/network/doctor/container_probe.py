@@ -1,8 +1,7 @@
-"""Tests what a container of this node reaches, from a network namespace that is set up like one.
+"""Tests DNS and overlay connectivity from a temporary, container-like network namespace.
 
-The namespace has an interface on dray's bridge and an address of the node's subnet, and is removed
-afterwards. This module is also the program that runs in it: it reads a request as JSON and prints
-the result.
+The namespace has an interface on dray's bridge and an address in the node's subnet. This module is
+also the program that runs inside it: it reads a JSON request and prints the result.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ ANSWER_WITHIN_S: Final = 20.0
 NAME_TRIES: Final = 3
 NAME_WAIT_S: Final = 1.0
 _DNS_PORT: Final = 53
-_QUESTION: Final = (  # an id, one question: the addresses of "node.dray.internal"
+_DNS_QUERY: Final = (  # an id, one question: the addresses of "node.dray.internal"
     b"\x17\x2a\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x04node\x04dray\x08internal\x00\x00\x01\x00\x01"
 )
 
@@ -65,7 +64,7 @@ def probe_as_container(
         DrayError: The namespace cannot be set up.
     """
     address = _free_address(layout, taken)
-    question = {
+    request = {
         "address": f"{address}/{ipaddress.ip_network(layout.subnet).prefixlen}",
         "resolver": layout.gateway,
         "gateways": [*gateways],
@@ -74,16 +73,16 @@ def probe_as_container(
     argv = ["unshare", "--net", sys.executable, "-m", "dray.node.network.doctor.container_probe"]
     with (
         subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as inside,
-        _plugged_in(inside, address, packet_bytes),
+        _attach_to_bridge(inside, address, packet_bytes),
     ):
         try:
-            said, _ = inside.communicate(json.dumps(question), timeout=ANSWER_WITHIN_S)
-            found = json.loads(said)
+            output, _ = inside.communicate(json.dumps(request), timeout=ANSWER_WITHIN_S)
+            result = json.loads(output)
         except (subprocess.TimeoutExpired, ValueError) as error:
             raise CommandFailed("could not test what a container can reach") from error
         finally:
             inside.kill()
-    return ContainerView(found["names"], found["sizes"])
+    return ContainerView(result["names"], result["sizes"])
 
 
 def _free_address(layout: Layout, taken: Collection[str]) -> str:
@@ -95,7 +94,7 @@ def _free_address(layout: Layout, taken: Collection[str]) -> str:
 
 
 @contextlib.contextmanager
-def _plugged_in(inside: subprocess.Popen[str], address: str, mtu: int) -> Iterator[None]:
+def _attach_to_bridge(inside: subprocess.Popen[str], address: str, mtu: int) -> Iterator[None]:
     """Give a process's namespace an interface on the bridge, known to the filter."""
     hardware = hardware_address(address)
     source = f"element ip {TABLE} sources {{ {address} . {hardware} }}"
@@ -115,7 +114,7 @@ def _plugged_in(inside: subprocess.Popen[str], address: str, mtu: int) -> Iterat
                 run_tool(*command)
 
 
-async def _names(resolver: str) -> str:
+async def _test_dns(resolver: str) -> str:
     """Return the result of a DNS query; see `ContainerView`."""
     loop = asyncio.get_running_loop()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
@@ -124,7 +123,7 @@ async def _names(resolver: str) -> str:
         for _ in range(NAME_TRIES):
             try:
                 async with asyncio.timeout(NAME_WAIT_S):
-                    await loop.sock_sendall(asking, _QUESTION)
+                    await loop.sock_sendall(asking, _DNS_QUERY)
                     await loop.sock_recv(asking, 512)
             except TimeoutError:
                 continue
@@ -134,19 +133,19 @@ async def _names(resolver: str) -> str:
     return "silent"
 
 
-async def _look() -> None:
+async def _run_probes() -> None:
     print("ready", flush=True)
-    question = json.loads(await asyncio.to_thread(sys.stdin.read))
+    request = json.loads(await asyncio.to_thread(sys.stdin.read))
     for command in (
-        f"address add {question['address']} dev eth0",
+        f"address add {request['address']} dev eth0",
         "link set eth0 up",
-        f"route add default via {question['resolver']}",
+        f"route add default via {request['resolver']}",
     ):
         await asyncio.to_thread(run_tool, "ip", *command.split())
-    names = await _names(question["resolver"])
-    sizes = await passing_sizes(question["gateways"], question["bytes"])
+    names = await _test_dns(request["resolver"])
+    sizes = await passing_sizes(request["gateways"], request["bytes"])
     print(json.dumps({"names": names, "sizes": sizes}), flush=True)
 
 
 if __name__ == "__main__":
-    asyncio.run(_look())
+    asyncio.run(_run_probes())

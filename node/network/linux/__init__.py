@@ -1,1 +1,1 @@
-"""The kernel and the network tools of the machine."""
+"""Adapters for Linux networking: netlink, nftables, iptables, conntrack and iproute2."""

@@ -1,7 +1,7 @@
-"""Deletes entries of the kernel's connection tracking, over netlink.
+"""Deletes conntrack entries over netlink, with a single scan of the table.
 
-Any search walks the kernel's whole hash table, which takes 10 ms on a machine with 24 GiB even when
-it is empty. The `conntrack` tool searches once for each address and direction; this searches once.
+Every scan walks the kernel's whole hash table, which takes 10 ms on a host with 24 GiB even when it
+is empty. The `conntrack` tool would scan once per address and direction.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ AT_ONCE_MAX: Final = 64  # deletions; the socket's buffer has room for an error 
 
 # linux/netlink.h
 _NETLINK_NETFILTER: Final = 12
-_ALL: Final = 0x300  # the flags of a dump
+_NLM_F_DUMP: Final = 0x300  # the flags of a dump
 _ERROR, _DONE = 2, 3
 _PART_BYTES_MAX: Final = 65_536  # the kernel sends at most half of that
 
@@ -37,25 +37,25 @@ def delete_flows(wanted: FlowFilter) -> int:
     try:
         with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as kernel:
             kernel.settimeout(ANSWER_WITHIN_S)
-            found = [body for part in _dump(kernel) for body in wanted.deletions(part)]
-            for at in range(0, len(found), AT_ONCE_MAX):
-                _delete(kernel, found[at : at + AT_ONCE_MAX])
+            deletions = [body for part in _dump(kernel) for body in wanted.deletions(part)]
+            for at in range(0, len(deletions), AT_ONCE_MAX):
+                _delete(kernel, deletions[at : at + AT_ONCE_MAX])
     except OSError as error:
         raise Unavailable(
             f"the kernel's connection tracking: {error.strerror or error}",
             hint="it needs the module nf_conntrack_netlink",
         ) from error
-    return len(found)
+    return len(deletions)
 
 
 def _dump(kernel: socket.socket) -> Iterator[bytes]:
-    kernel.send(request(DUMP, _ALL, 0, IPV4))
+    kernel.send(request(DUMP, _NLM_F_DUMP, 0, IPV4))
     while True:
         part = kernel.recv(_PART_BYTES_MAX)
         yield part
         for kind, _, body in messages(part):
             if kind in (_DONE, _ERROR):
-                _check(body)
+                _raise_for_errno(body)
                 return
 
 
@@ -70,12 +70,12 @@ def _delete(kernel: socket.socket, bodies: Sequence[bytes]) -> None:
     )
     while True:
         for _, number, body in messages(kernel.recv(_PART_BYTES_MAX)):
-            _check(body)
+            _raise_for_errno(body)
             if number == last:
                 return
 
 
-def _check(answer: bytes) -> None:
+def _raise_for_errno(answer: bytes) -> None:
     """Raise the kernel's error, unless it says that a connection has ended meanwhile."""
     number = error_number(answer)
     if number not in (0, errno.ENOENT):

@@ -1,7 +1,7 @@
-"""Counts the TCP connections that others have open to a container, from its own socket table.
+"""Reads a container's listening ports and inbound TCP connections from /proc/PID/net.
 
-Connection tracking would be worse: it keeps connections that ended without a FIN, and lists those
-of the whole machine.
+Conntrack would be less accurate: it keeps connections that ended without a FIN, and lists those of
+the whole host.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _LISTENING: Final = "0A"
 
 
 def open_connections(pid: int) -> int:
-    """Return how many TCP connections others have open to a container of this machine.
+    """Return the number of inbound TCP connections of a container on this host.
 
     Args:
         pid: A process of the container.
@@ -32,7 +32,7 @@ def open_connections(pid: int) -> int:
 
 
 def is_listening(pid: int) -> bool:
-    """Return whether a program in a container of this machine takes TCP connections from others.
+    """Return whether a container on this host listens on a non-loopback TCP port.
 
     Args:
         pid: A process of the container.
@@ -58,11 +58,11 @@ def listening_ports(pid: int) -> tuple[int, ...]:
 
 
 def _tables(pid: int) -> list[str]:
-    folder = Path(f"/proc/{pid}/net")
+    directory = Path(f"/proc/{pid}/net")
     try:
-        tables = [(folder / "tcp").read_text()]
-        if (folder / "tcp6").exists():  # unless the kernel has no IPv6
-            tables.append((folder / "tcp6").read_text())
+        tables = [(directory / "tcp").read_text()]
+        if (directory / "tcp6").exists():  # unless the kernel has no IPv6
+            tables.append((directory / "tcp6").read_text())
     except OSError as error:
         raise Unavailable(
             f"connections of process {pid} cannot be read: {error.strerror}"

@@ -1,4 +1,4 @@
-"""Writes dray's nftables table and ends tracked connections.
+"""Writes dray's nftables table and deletes conntrack entries.
 
 The methods block and are called one at a time.
 """
@@ -46,12 +46,12 @@ class Firewall:
         return self._nft.is_own(port)
 
     def close(self) -> None:
-        """Let go of nftables; the table stays as it is."""
+        """Stop the nftables helper process; the table stays as it is."""
         self._nft.close()
 
     def exists(self) -> bool:
-        """Return whether dray's table exists, whoever wrote it."""
-        return bool(self._listed())
+        """Return whether dray's table exists, regardless of which process wrote it."""
+        return bool(self._list_chains())
 
     def listing(self) -> str:
         """Return the present table with its elements; empty without one.
@@ -63,7 +63,7 @@ class Firewall:
 
     def chain_names(self) -> frozenset[str]:
         """Return the chains of the present table; none without one."""
-        return frozenset(self._listed())
+        return frozenset(self._list_chains())
 
     def guarded_peers(self) -> frozenset[str]:
         """Return the nodes whose packets the table lets into the tunnel; none without one."""
@@ -78,18 +78,18 @@ class Firewall:
         return set_elements(self._nft.listed(f"list set ip {TABLE} known"))
 
     def arrivals(self) -> frozenset[str]:
-        """Return the watched addresses that somebody has connected to since the last call."""
-        found = set_elements(self._nft.listed(f"list set ip {TABLE} {ARRIVED}"))
-        if found:
-            self._nft.carry_out(f"delete element ip {TABLE} {ARRIVED} {{ {', '.join(found)} }}")
-        return found
+        """Return the watched addresses that received a connection since the last call."""
+        addresses = set_elements(self._nft.listed(f"list set ip {TABLE} {ARRIVED}"))
+        if addresses:
+            self._nft.carry_out(f"delete element ip {TABLE} {ARRIVED} {{ {', '.join(addresses)} }}")
+        return addresses
 
     def is_whole(self) -> bool:
         """Return whether the chains are those that were written last."""
         if not self._chains:
             return False
-        found = self._listed()
-        return all(found.get(name) == rules for name, rules in self._chains.items())
+        chains = self._list_chains()
+        return all(chains.get(name) == rules for name, rules in self._chains.items())
 
     def rebuild(self, tables: TableState) -> None:
         """Replace the whole table, in one transaction.
@@ -105,7 +105,7 @@ class Firewall:
             self._nft.carry_out(rest)
             tables.written()
         self._chains = {
-            name: rules for name, rules in self._listed().items() if name in SKELETON_CHAINS
+            name: rules for name, rules in self._list_chains().items() if name in SKELETON_CHAINS
         }
 
     def update(self, tables: TableState) -> None:
@@ -143,7 +143,7 @@ class Firewall:
         """
         delete_flows(FlowFilter(udp_ports=ports))
 
-    def _listed(self) -> dict[str, str]:
+    def _list_chains(self) -> dict[str, str]:
         """Return the rules of every chain of the table; nothing without a table.
 
         It lists all tables, since nft does not read elements then; for a single table it does, and
@@ -155,9 +155,9 @@ class Firewall:
 
 def _timeouts_s() -> dict[str, int]:
     """Return the machine's timeouts of TCP connections, seconds by state."""
-    folder = Path("/proc/sys/net/netfilter")
+    directory = Path("/proc/sys/net/netfilter")
     files = {
-        state: folder / f"nf_conntrack_tcp_timeout_{_SETTINGS.get(state, state)}"
+        state: directory / f"nf_conntrack_tcp_timeout_{_SETTINGS.get(state, state)}"
         for state in _STATES
     }
     return {state: int(file.read_text()) for state, file in files.items()}

@@ -1,9 +1,9 @@
-"""Puts the tunnel into firewalld's zone `trusted`, where firewalld runs.
+"""Adds the VXLAN tunnel to firewalld's `trusted` zone, if firewalld is running.
 
-firewalld rejects forwarded packets from an interface without a zone. Docker gives its bridges one,
-also dray's, and fails if they are in another: so only the tunnel is touched. Only the
-running configuration is changed, which firewalld forgets when it is reloaded or restarted: both
-change nftables, so the next check follows at once and repeats it.
+firewalld rejects forwarded packets from an interface without a zone. Docker assigns a zone to its
+bridges, including dray's, and fails if they are in another, so only the tunnel is touched. Only the
+runtime configuration is changed. firewalld loses it on reload or restart, but both change nftables,
+which triggers a check that adds the tunnel again.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ __all__ = ["forget_tunnel", "trust_tunnel"]
 
 
 def trust_tunnel() -> None:
-    """Do so, unless the tunnel is in a zone or firewalld does not run; blocks.
+    """Add the tunnel to the zone, unless it has a zone or firewalld is not running; blocks.
 
     Raises:
         DrayError: firewalld refuses, or does not answer.

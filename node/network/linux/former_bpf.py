@@ -1,4 +1,4 @@
-"""Detaches the BPF programs that earlier daemons left on containers' interfaces.
+"""Detaches the legacy BPF programs that older dray versions left on container interfaces.
 
 The programs forward packets of established connections past the filter, and stay attached when
 their daemon ends. Two settings of connection tracking that they needed

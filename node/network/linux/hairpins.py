@@ -1,4 +1,4 @@
-"""Switches on hairpin mode for containers' bridge ports, so that each reaches itself by its VIP.
+"""Enables hairpin mode on containers' bridge ports, so a container can reach its own VIP.
 
 A bridge does not send a frame back through the port that it came from unless that port is in
 hairpin mode. It is set by netlink: the tool `bridge`, started for each new container, took a tenth

@@ -1,4 +1,4 @@
-"""Reads and changes interfaces, routes, kernel settings and other firewalls' rules.
+"""Reads and changes the host's interfaces, routes, sysctls and iptables rules.
 
 The functions block.
 """
@@ -29,10 +29,10 @@ from dray.node.network.core.table.ruleset import TUNNEL
 
 __all__ = ["IPTABLES", "are_still_unbridged", "carry_out", "docker_chains", "observe", "routes"]
 
-_SYSCTL_FOLDER: Final = Path("/proc/sys")
+_SYSCTL_DIRECTORY: Final = Path("/proc/sys")
 _BRIDGE_FILTER: Final = "net.bridge.bridge-nf-call-iptables"
-_USERS_CHAIN: Final = "DOCKER-USER"
-_KINDS: Final = (
+_DOCKER_USER_CHAIN: Final = "DOCKER-USER"
+_STEP_ORDER: Final = (
     StepKind.MODULE, StepKind.IP, StepKind.BRIDGE, StepKind.SYSCTL,
     StepKind.FORWARD_RULE, StepKind.ACCEPT_RULE, StepKind.DOCKER_RULE,
 )  # fmt: skip
@@ -47,14 +47,14 @@ def observe() -> Observed:
     """
     rules = parse_rules(run_tool(*IPTABLES, "-S"))
     # Docker leaves the chain behind when it changes to nftables, and then packets do not pass it.
-    has_users_chain = f"-A FORWARD -j {_USERS_CHAIN}" in rules.get("FORWARD", ())
-    chain = _USERS_CHAIN if has_users_chain else "FORWARD"
+    has_users_chain = f"-A FORWARD -j {_DOCKER_USER_CHAIN}" in rules.get("FORWARD", ())
+    chain = _DOCKER_USER_CHAIN if has_users_chain else "FORWARD"
     links = parse_links(run_tool("ip", "-j", "-d", "address", "show"))
     neighbours, ends = _tunnel_entries() if TUNNEL in links else ({}, {})
     return Observed(
         links=links,
         routes=routes(),
-        sysctls=dict(_sysctls((*SYSCTLS, _BRIDGE_FILTER))),
+        sysctls=dict(_read_sysctls((*SYSCTLS, _BRIDGE_FILTER))),
         forward_chain=chain,
         forward_rules=rules.get(chain, ()),
         input_rules=rules.get("INPUT", ()),
@@ -74,7 +74,7 @@ def routes() -> tuple[Route, ...]:
 
 
 def carry_out(steps: Sequence[Step], forward_chain: str) -> None:
-    """Carry out the kernel's part of a plan, in the order of `_KINDS`.
+    """Apply the kernel steps of a plan, in the order of `_STEP_ORDER`.
 
     Args:
         steps: What to do.
@@ -84,11 +84,11 @@ def carry_out(steps: Sequence[Step], forward_chain: str) -> None:
         DrayError: A step failed; all others were tried.
     """
     problems: list[DrayError] = []
-    for kind in _KINDS:
+    for kind in _STEP_ORDER:
         commands = [step.command for step in steps if step.kind is kind]
         try:
             if commands:
-                _carry_out_kind(kind, commands, forward_chain)
+                _apply_commands(kind, commands, forward_chain)
         except DrayError as error:
             problems.append(error)
     if problems:
@@ -98,20 +98,20 @@ def carry_out(steps: Sequence[Step], forward_chain: str) -> None:
 def are_still_unbridged(links: Iterable[Link]) -> bool:
     """Return whether any of these interfaces still exists and is in no bridge."""
     return any(
-        _number(folder / "ifindex") == link.index and not (folder / "master").exists()
+        _read_int(directory / "ifindex") == link.index and not (directory / "master").exists()
         for link in links
-        for folder in (Path("/sys/class/net") / link.name,)
+        for directory in (Path("/sys/class/net") / link.name,)
     )
 
 
-def _number(file: Path) -> int:
+def _read_int(file: Path) -> int:
     try:
         return int(file.read_text())
     except (OSError, ValueError):  # it has gone with its container
         return 0
 
 
-def _carry_out_kind(kind: StepKind, commands: list[str], chain: str) -> None:
+def _apply_commands(kind: StepKind, commands: list[str], chain: str) -> None:
     if kind is StepKind.MODULE:
         for module in commands:
             run_tool("modprobe", module)
@@ -137,21 +137,21 @@ def _carry_out_kind(kind: StepKind, commands: list[str], chain: str) -> None:
 def _tunnel_entries() -> tuple[dict[str, str], dict[str, str]]:
     """Return the tunnel's neighbours and its forwarding table; none if it is removed meanwhile."""
     with contextlib.suppress(CommandFailed):
-        shown = run_tool("ip", "-j", "-4", "neighbour", "show", "nud", "permanent", "dev", TUNNEL)
-        return parse_neighbours(shown), parse_ends(
+        output = run_tool("ip", "-j", "-4", "neighbour", "show", "nud", "permanent", "dev", TUNNEL)
+        return parse_neighbours(output), parse_ends(
             run_tool("bridge", "-j", "fdb", "show", "dev", TUNNEL)
         )
     return {}, {}
 
 
-def _sysctls(names: Iterable[str]) -> Iterable[tuple[str, str]]:
+def _read_sysctls(names: Iterable[str]) -> Iterable[tuple[str, str]]:
     for name in names:
         with contextlib.suppress(OSError):
             yield name, _sysctl_path(name).read_text().strip()
 
 
 def _sysctl_path(name: str) -> Path:
-    return _SYSCTL_FOLDER / name.replace(".", "/")
+    return _SYSCTL_DIRECTORY / name.replace(".", "/")
 
 
 def _set_sysctl(name: str, value: str) -> None:
@@ -164,10 +164,10 @@ def _set_sysctl(name: str, value: str) -> None:
 def _raw_rules() -> tuple[str, ...] | None:
     """Return iptables' rules for arriving packets; None: the kernel has no table `raw`."""
     try:
-        shown = run_tool(*IPTABLES, "-t", "raw", "-S", "PREROUTING")
+        output = run_tool(*IPTABLES, "-t", "raw", "-S", "PREROUTING")
     except CommandFailed:
         return None
-    return parse_rules(shown).get("PREROUTING", ())
+    return parse_rules(output).get("PREROUTING", ())
 
 
 def docker_chains() -> dict[str, str]:
@@ -177,7 +177,7 @@ def docker_chains() -> dict[str, str]:
         DrayError: The tool is missing or timed out.
     """
     try:
-        shown = run_tool("nft", "-s", "-t", "list", "table", "ip", DOCKER_TABLE)
+        output = run_tool("nft", "-s", "-t", "list", "table", "ip", DOCKER_TABLE)
     except CommandFailed:
         return {}
-    return table_chains(shown, f"ip {DOCKER_TABLE}")
+    return table_chains(output, f"ip {DOCKER_TABLE}")

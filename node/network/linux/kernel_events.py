@@ -1,7 +1,8 @@
-"""Watches netlink for changes of interfaces, addresses, routes and nftables.
+"""Watches netlink for changes to interfaces, addresses, routes and nftables.
 
-Whoever waits checks everything that matters. What happens all the time is left out: the daemon's
-own changes of nftables, and containers' interfaces that come and go (`loose_links`).
+It only signals that something changed; the caller then checks everything. Routine events are
+ignored: the daemon's own nftables changes, and container interfaces that come and go
+(`loose_links`).
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ _READS_MAX: Final = 64  # messages in one turn of the event loop
 
 
 class NetworkChanges:
-    """Tells of changes while its context is entered."""
+    """A context manager that signals network changes."""
 
     def __init__(self, is_own: Callable[[int], bool]) -> None:
         """Watch nothing yet.
@@ -47,7 +48,7 @@ class NetworkChanges:
         self._is_own = is_own
         self._sockets: list[socket.socket] = []
         self._changed = asyncio.Event()
-        self._loose = LooseLinks()
+        self._unbridged = LooseLinks()
         self._timer: asyncio.TimerHandle | None = None
 
     def __enter__(self) -> Self:
@@ -93,28 +94,28 @@ class NetworkChanges:
     def _drain(self, opened: socket.socket) -> None:
         try:
             for _ in range(_READS_MAX):
-                if not self._is_known(opened, opened.recv(_MESSAGE_BYTES_MAX)):
+                if not self._is_routine(opened, opened.recv(_MESSAGE_BYTES_MAX)):
                     self._changed.set()
         except BlockingIOError:
             pass
         except OSError:  # ENOBUFS: messages were lost, perhaps of a change
             self._changed.set()
-        self._arm()
+        self._arm_timer()
 
-    def _arm(self) -> None:
-        if self._timer is None and (due_at_s := self._loose.due_at_s) is not None:
-            self._timer = asyncio.get_running_loop().call_at(due_at_s, self._look_at_loose)
+    def _arm_timer(self) -> None:
+        if self._timer is None and (due_at_s := self._unbridged.due_at_s) is not None:
+            self._timer = asyncio.get_running_loop().call_at(due_at_s, self._check_unbridged)
 
-    def _look_at_loose(self) -> None:
+    def _check_unbridged(self) -> None:
         self._timer = None
-        if self._loose.take_overdue(asyncio.get_running_loop().time()):
+        if self._unbridged.take_overdue(asyncio.get_running_loop().time()):
             self._changed.set()
-        self._arm()
+        self._arm_timer()
 
-    def _is_known(self, opened: socket.socket, message: bytes) -> bool:
+    def _is_routine(self, opened: socket.socket, message: bytes) -> bool:
         """Return whether the changes of a message need no check."""
         if opened.proto != NETLINK_NETFILTER:
-            return self._loose.note(message, asyncio.get_running_loop().time())
+            return self._unbridged.note(message, asyncio.get_running_loop().time())
         if len(message) < HEADER.size:
             return False
         *_, port = HEADER.unpack_from(message)

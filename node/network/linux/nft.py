@@ -1,4 +1,4 @@
-"""Sends commands to nftables through one long-lived process that has its library loaded.
+"""Runs nftables commands in a long-lived helper process that has libnftables loaded.
 
 A run of the tool `nft` for each change would cost a start, and 15 ms at its end: after a deletion
 the kernel closes a netlink socket only after an RCU grace period. So one process (`nft_child.py`)
@@ -34,21 +34,21 @@ NETLINK_NETFILTER: Final = nft_child.NETLINK_NETFILTER
 _LIBRARY: Final = "libnftables.so.1"
 _STATELESS: Final = 1 << 2  # NFT_CTX_OUTPUT_*: no counters and the like
 _TERSE: Final = 1 << 11  # no elements
-_END_S: Final = 1.0  # for the process to end when its socket is closed, unless it is busy
+_EXIT_TIMEOUT_S: Final = 1.0  # for the process to end when its socket is closed, unless it is busy
 
 
 class Nft:
-    """The process, which is started by the first call, and again after it has ended.
+    """A client of the helper process, which is started on demand and restarted if it exits.
 
     Calls block and are serialised. They act in the network namespace of the first one.
     """
 
     def __init__(self) -> None:
         """Start nothing yet."""
-        self._child: _Child | None = None
+        self._child: _Helper | None = None
         self._at_exit: weakref.finalize[[], Nft] | None = None
         self._ports: frozenset[int] = frozenset()
-        self._one_at_a_time = threading.Lock()
+        self._lock = threading.Lock()
 
     @property
     def process_id(self) -> int | None:
@@ -64,7 +64,7 @@ class Nft:
         return port in self._ports
 
     def carry_out(self, text: str) -> None:
-        """Carry out commands in one transaction.
+        """Run commands in one transaction.
 
         Raises:
             FailedPrecondition: The library is not installed; the hint names the package.
@@ -75,7 +75,7 @@ class Nft:
         self._run(text, 0)
 
     def listed(self, command: str, *, with_elements: bool = True) -> str:
-        """Return what a `list` command prints.
+        """Return the output of a `list` command.
 
         Raises:
             FailedPrecondition: The library is not installed; the hint names the package.
@@ -86,33 +86,33 @@ class Nft:
 
     def close(self) -> None:
         """End the process; a call in progress fails, and a later one starts a new process."""
-        self._end()
+        self._stop_helper()
 
     def _run(self, text: str, flags: int) -> str:
-        with self._one_at_a_time:
+        with self._lock:
             if self._child is not None and self._child.process.poll() is not None:
-                self._end()  # it ended between two calls
+                self._stop_helper()  # it ended between two calls
             try:
-                failed, printed, said = self._started().ask(text.encode(), flags)
+                failed, output, errors = self._ensure_started().ask(text.encode(), flags)
             except TimeoutError as error:
-                self._end()
+                self._stop_helper()
                 raise DeadlineExceeded(f"nft did not end within {TOOL_TIMEOUT_S:g} s") from error
             except (EOFError, OSError) as error:
-                raise CommandFailed(f"nft: its process ended{self._end()}") from error
+                raise CommandFailed(f"nft: its process ended{self._stop_helper()}") from error
         if failed:
-            words = " ".join(said.decode(errors="replace").split())
+            words = " ".join(errors.decode(errors="replace").split())
             raise CommandFailed(f"nft: {words[:SAID_CHARACTERS_MAX] or 'failed'}")
-        return printed.decode(errors="replace")
+        return output.decode(errors="replace")
 
-    def _started(self) -> _Child:
+    def _ensure_started(self) -> _Helper:
         if self._child is None:
-            self._child = _Child()
+            self._child = _Helper()
             self._at_exit = weakref.finalize(self, self._child.end)
             self._ports = frozenset(self._child.hello())
         return self._child
 
-    def _end(self) -> str:
-        """End the process; return how it ended, for an error message."""
+    def _stop_helper(self) -> str:
+        """Stop the process; return how it exited, for an error message."""
         child, self._child = self._child, None
         if child is None:
             return ""
@@ -121,8 +121,8 @@ class Nft:
         return child.end()
 
 
-class _Child:
-    """The process, and this end of the socket to it."""
+class _Helper:
+    """The helper process and our end of its socket."""
 
     def __init__(self) -> None:
         self._socket, other = socket.socketpair()
@@ -138,7 +138,7 @@ class _Child:
         """Wait until it is ready; return its netlink ports."""
         end_s = time.monotonic() + TOOL_TIMEOUT_S
         try:
-            (count,) = self._received(nft_child.HELLO, end_s)
+            (count,) = self._read_struct(nft_child.HELLO, end_s)
         except EOFError:
             if self.process.wait() != nft_child.NO_LIBRARY:
                 raise
@@ -146,7 +146,7 @@ class _Child:
                 f"the library {_LIBRARY} is not installed",
                 hint=f"install the package {PACKAGES['nft']}",
             ) from None
-        return [self._received(nft_child.PORT, end_s)[0] for _ in range(count)]
+        return [self._read_struct(nft_child.PORT, end_s)[0] for _ in range(count)]
 
     def ask(self, text: bytes, flags: int) -> tuple[bool, bytes, bytes]:
         """Return whether the command failed, its output, and its error messages.
@@ -159,21 +159,21 @@ class _Child:
         end_s = time.monotonic() + TOOL_TIMEOUT_S
         self._socket.settimeout(TOOL_TIMEOUT_S)
         self._socket.sendall(nft_child.REQUEST.pack(flags, len(text)) + text)
-        failed, printed, said = self._received(nft_child.REPLY, end_s)
-        return bool(failed), self._bytes(printed, end_s), self._bytes(said, end_s)
+        failed, output_bytes, errors_bytes = self._read_struct(nft_child.REPLY, end_s)
+        return bool(failed), self._bytes(output_bytes, end_s), self._bytes(errors_bytes, end_s)
 
     def end(self) -> str:
         """End the process, if it runs; return how it ended, for an error message."""
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)  # wakes a thread that waits for an answer
         with contextlib.suppress(subprocess.TimeoutExpired):
-            self.process.wait(_END_S)
+            self.process.wait(_EXIT_TIMEOUT_S)
         self.process.kill()
         status = self.process.wait()
         self._socket.close()
         return f" by {signal.Signals(-status).name}" if status < 0 else f" with status {status}"
 
-    def _received(self, shape: struct.Struct, end_s: float) -> tuple[int, ...]:
+    def _read_struct(self, shape: struct.Struct, end_s: float) -> tuple[int, ...]:
         return shape.unpack(self._bytes(shape.size, end_s))
 
     def _bytes(self, size_bytes: int, end_s: float) -> bytes:

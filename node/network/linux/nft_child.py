@@ -1,4 +1,4 @@
-"""The process that `nft.py` starts to call nftables' library.
+"""Implements the helper process in which `nft.py` calls libnftables.
 
 `python -I -S nft_child.py FD LIBRARY` serves requests on the socket FD, and ends when the other end
 is closed. It ignores the signals that end a daemon, which needs it to withdraw its tasks. To be
@@ -58,8 +58,8 @@ def library_of(name: str) -> ctypes.CDLL:
         ("nft_ctx_get_error_buffer", text, [context]),
         ("nft_run_cmd_from_buffer", ctypes.c_int, [context, text]),
     ):
-        found = getattr(library, function)
-        found.restype, found.argtypes = result, arguments
+        symbol = getattr(library, function)
+        symbol.restype, symbol.argtypes = result, arguments
     return library
 
 
@@ -88,9 +88,9 @@ def serve(requests: BufferedReader, answers: BufferedWriter, library: ctypes.CDL
         text = received(requests, size_bytes)
         library.nft_ctx_output_set_flags(context, flags)
         failed = library.nft_run_cmd_from_buffer(context, text)
-        printed = library.nft_ctx_get_output_buffer(context)
-        said = library.nft_ctx_get_error_buffer(context)
-        answers.write(REPLY.pack(bool(failed), len(printed), len(said)) + printed + said)
+        output = library.nft_ctx_get_output_buffer(context)
+        errors = library.nft_ctx_get_error_buffer(context)
+        answers.write(REPLY.pack(bool(failed), len(output), len(errors)) + output + errors)
 
 
 def main() -> None:

@@ -1,4 +1,4 @@
-"""Pings addresses with packets of several sizes, to find out how large ones come back."""
+"""Discovers the path MTU to addresses by sending pings of several sizes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def packet_sizes(largest: int) -> tuple[int, ...]:
 async def passing_sizes(
     addresses: Collection[str], largest: int, opened: socket.socket | None = None
 ) -> dict[str, int]:
-    """Return the largest packet that comes to each address and back, in bytes; 0: none does.
+    """Return the path MTU to each address, in bytes; 0 if it does not respond.
 
     One below `SIZE_MIN` tells only that the address answers: firewalls may limit the rate of pings.
     Takes one round trip where the largest passes, at most `(ECHO_TRIES + 2) * ECHO_WAIT_S`.
@@ -51,19 +51,19 @@ async def passing_sizes(
     Raises:
         FailedPrecondition: The process may not ping: it is not root.
     """
-    with _Echoes(opened or icmp_socket()) as echoes:
-        for turn in range(ECHO_TRIES):
-            missing = [each for each in addresses if largest not in echoes.heard(each)]
+    with _Pinger(opened or icmp_socket()) as echoes:
+        for attempt in range(ECHO_TRIES):
+            missing = [address for address in addresses if largest not in echoes.heard(address)]
             if not missing:
                 break
             # From the second turn on a small one too: it tells a low path MTU from no answer.
-            sizes = (largest, SMALLEST) if turn else (largest,)
+            sizes = (largest, SMALLEST) if attempt else (largest,)
             await echoes.ask(dict.fromkeys(missing, sizes), largest)
-        heard = {each: echoes.heard(each) for each in addresses}
-        limited = [each for each, sizes in heard.items() if sizes and largest not in sizes]
+        heard = {address: echoes.heard(address) for address in addresses}
+        limited = [address for address, sizes in heard.items() if sizes and largest not in sizes]
         for _ in range(2 if limited else 0):
             await echoes.ask(dict.fromkeys(limited, packet_sizes(largest)), largest)
-        return {each: max(echoes.heard(each), default=0) for each in addresses}
+        return {address: max(echoes.heard(address), default=0) for address in addresses}
 
 
 def icmp_socket() -> socket.socket:
@@ -80,15 +80,15 @@ def icmp_socket() -> socket.socket:
     return opened
 
 
-class _Echoes:
+class _Pinger:
     """Sends requests and remembers which sizes came back from whom, while it is entered."""
 
     def __init__(self, opened: socket.socket) -> None:
         self._socket = opened
         self._identifier = int.from_bytes(os.urandom(2))
-        self._heard: dict[str, set[int]] = {}
+        self._replies: dict[str, set[int]] = {}
         self._wanted: set[tuple[str, int]] = set()
-        self._all_heard = asyncio.Event()
+        self._all_replied = asyncio.Event()
 
     def __enter__(self) -> Self:
         self._socket.setblocking(False)
@@ -106,12 +106,12 @@ class _Echoes:
 
     def heard(self, address: str) -> Collection[int]:
         """Return the sizes that came back from an address."""
-        return self._heard.get(address, ())
+        return self._replies.get(address, ())
 
     async def ask(self, sizes: Mapping[str, Collection[int]], largest: int) -> None:
         """Send a request of each size; return once the largest are back, or after a while."""
         self._wanted = {(address, largest) for address in sizes}
-        self._all_heard.clear()
+        self._all_replied.clear()
         for address, wanted in sizes.items():
             for size in wanted:
                 # No route, or larger than the interface takes: the same as no answer.
@@ -120,15 +120,15 @@ class _Echoes:
                     self._socket.sendto(request, (address, 0))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(ECHO_WAIT_S):
-                await self._all_heard.wait()
+                await self._all_replied.wait()
         self._read()  # replies that came while this process was not scheduled
 
     def _read(self) -> None:
         with contextlib.suppress(BlockingIOError):
             for _ in range(_REPLIES_MAX):
-                who, size = echo_reply(self._socket.recv(1_500), self._identifier)
-                if who:
-                    self._heard.setdefault(who, set()).add(size)
-                    self._wanted.discard((who, size))
+                source, size = echo_reply(self._socket.recv(1_500), self._identifier)
+                if source:
+                    self._replies.setdefault(source, set()).add(size)
+                    self._wanted.discard((source, size))
         if not self._wanted:
-            self._all_heard.set()
+            self._all_replied.set()

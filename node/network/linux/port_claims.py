@@ -1,4 +1,4 @@
-"""Claims published ports by binding a socket to each, so that no other program uses them.
+"""Reserves published ports by binding a socket to each, so no other program can use them.
 
 The nftables table takes a published port's packets before a program of the machine that listens on
 it. A port that is taken already is therefore not published, and a program that starts later gets
@@ -38,7 +38,7 @@ class Claim:
 
 
 class Claims:
-    """The ports that this node has claimed; thread-safe."""
+    """The ports that this node has reserved; thread-safe."""
 
     def __init__(self) -> None:
         """Hold nothing."""
@@ -63,8 +63,8 @@ class Claims:
     def bind_freed(self) -> None:
         """Bind ports that were taken over and that the other program has given up."""
         with self._lock:
-            for claim, (taken, owner) in list(self._held.items()):
-                if taken is None:
+            for claim, (bound_socket, owner) in list(self._held.items()):
+                if bound_socket is None:
                     self._take_new(claim, owner, takes_over=True)
 
     def holder(self, claim: Claim) -> str:
@@ -75,9 +75,9 @@ class Claims:
     def _take_new(self, claim: Claim, owner: str, *, takes_over: bool) -> str:
         if len(self._held) >= CLAIMS_MAX:
             return f"this node publishes {CLAIMS_MAX} ports already, the most it can"
-        taken: socket.socket | None = None
+        bound_socket: socket.socket | None = None
         try:
-            taken = _bound(claim)
+            bound_socket = _bind_port(claim)
         except OSError as error:
             if error.errno == errno.EADDRNOTAVAIL:
                 return f"this node does not have the address {claim.host_ip}"
@@ -85,14 +85,14 @@ class Claims:
                 return f"port {claim} cannot be bound: {os.strerror(error.errno or 0)}"
             if not takes_over:
                 return f"port {claim} is used by another program on the machine"
-        self._held[claim] = (taken, owner)
+        self._held[claim] = (bound_socket, owner)
         return ""
 
     def take_one_of(
         self, protocol: str, host_ip: str, numbers: Collection[int], owner: str
     ) -> int | None:
         """Claim the first free one of some ports; of all, if none is given. None: all are taken."""
-        for number in numbers or _any_free(protocol, host_ip):
+        for number in numbers or _find_free_port(protocol, host_ip):
             claim = Claim(protocol, host_ip, number)
             if claim not in self._held and not self.take(claim, owner):
                 return number
@@ -102,22 +102,22 @@ class Claims:
         """Release an owner's other claims."""
         kept = set(claims)
         with self._lock:
-            for claim, (taken, holder) in list(self._held.items()):
+            for claim, (bound_socket, holder) in list(self._held.items()):
                 if holder == owner and claim not in kept:
-                    if taken is not None:
-                        taken.close()
+                    if bound_socket is not None:
+                        bound_socket.close()
                     del self._held[claim]
 
     def close(self) -> None:
         """Release all claims."""
         with self._lock:
-            for taken, _ in self._held.values():
-                if taken is not None:
-                    taken.close()
+            for bound_socket, _ in self._held.values():
+                if bound_socket is not None:
+                    bound_socket.close()
             self._held.clear()
 
 
-def _bound(claim: Claim) -> socket.socket:
+def _bind_port(claim: Claim) -> socket.socket:
     """Return a socket that holds the port."""
     for reuses in (False, True):
         opened = socket.socket(socket.AF_INET, _KINDS[claim.protocol])
@@ -136,7 +136,7 @@ def _bound(claim: Claim) -> socket.socket:
     raise AssertionError("the second try returns or raises")
 
 
-def _any_free(protocol: str, host_ip: str) -> list[int]:
+def _find_free_port(protocol: str, host_ip: str) -> list[int]:
     """Return a port that the kernel reports as free."""
     with contextlib.suppress(OSError), socket.socket(socket.AF_INET, _KINDS[protocol]) as probe:
         probe.bind((host_ip or _ANY, 0))

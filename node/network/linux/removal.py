@@ -1,7 +1,7 @@
-"""Takes everything off the machine that the containers' network has put there.
+"""Removes dray's interfaces, routes and firewall rules from the host.
 
-`net.ipv4.ip_forward` stays on, since Docker needs it, and so do loaded kernel modules. Settings of
-single interfaces go with these. Each function may be repeated, and blocks.
+`net.ipv4.ip_forward` stays on because Docker needs it, and kernel modules stay loaded.
+Per-interface sysctls disappear with their interfaces. The functions are idempotent and block.
 """
 
 from __future__ import annotations
@@ -48,14 +48,14 @@ def remove_all() -> None:
 def _remove_accepts(table: str) -> None:
     iptables = (*kernel.IPTABLES, "-t", table)
     try:
-        shown = run_tool(*iptables, "-S")
+        output = run_tool(*iptables, "-S")
     except CommandFailed:  # the kernel has no such table
         return
-    for chain, rules in parse_rules(shown).items():
-        own = own_accepts(rules)
-        for rule in own:
+    for chain, rules in parse_rules(output).items():
+        dray_rules = own_accepts(rules)
+        for rule in dray_rules:
             run_tool(*iptables, "-D", *rule.split()[1:])
-        if len(own) == len(rules) and f"-P {chain} ACCEPT" in shown.splitlines():
+        if len(dray_rules) == len(rules) and f"-P {chain} ACCEPT" in output.splitlines():
             _remove_empty(table, chain)
 
 

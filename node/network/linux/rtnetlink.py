@@ -1,4 +1,4 @@
-"""Sends single changes of interfaces to the kernel, where starting a tool would cost too much."""
+"""Changes interfaces directly over rtnetlink, where spawning a tool would be too slow."""
 
 from __future__ import annotations
 

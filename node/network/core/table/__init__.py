@@ -1,1 +1,1 @@
-"""The content of dray's nftables table."""
+"""Generates dray's nftables table: load balancing, published ports and network isolation."""

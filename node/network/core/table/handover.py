@@ -1,8 +1,8 @@
-"""Decides until when a daemon that has started serves the previous daemon's table as well.
+"""Decides how long a restarted daemon keeps the previous daemon's nftables entries.
 
-At its start a daemon has not heard of the services of other nodes, which does not mean that there
-are none. The previous table is served until gossip has found peers and brought nothing new for
-`QUIET_S`, or for `HANDOVER_MAX_S` if it finds none.
+A daemon that just started has not yet heard of other nodes' services, which does not mean that
+there are none. The previous entries are kept until gossip has found peers and brought nothing new
+for `QUIET_S`, or for at most `HANDOVER_MAX_S`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ QUIET_S: Final = 2.0  # gossip brings the parts of a full state within one
 
 @dataclass(frozen=True, slots=True)
 class Handover:
-    """What gossip has brought since this daemon started.
+    """The progress of gossip since this daemon started.
 
     Attributes:
         begun_s: When it began, monotonic.
@@ -49,7 +49,9 @@ class Handover:
         """
         members = tuple(view.members())
         known = (len(members), sum(1 for _ in view.services()))
-        has_heard = known[1] > 0 if not peers else any(_is_heard(each, own) for each in members)
+        has_heard = (
+            known[1] > 0 if not peers else any(_is_live_peer(member, own) for member in members)
+        )
         if not has_heard or known == self.known:
             return self
         return replace(self, known=known, quiet_since_s=now_s)
@@ -61,5 +63,5 @@ class Handover:
         return last_s if self.quiet_since_s is None else min(last_s, self.quiet_since_s + QUIET_S)
 
 
-def _is_heard(member: Member, own: NodeId) -> bool:
+def _is_live_peer(member: Member, own: NodeId) -> bool:
     return member.node_id != own and member.state is MemberState.ALIVE

@@ -1,7 +1,7 @@
-"""Makes the table entries that isolate this node's tasks by their Compose networks.
+"""Builds the nftables entries that isolate this node's tasks by Compose network.
 
-A task is reached by containers that share a network with it, and by nodes. It may leave the cluster
-if one of its networks is not `internal`.
+A task is reachable from containers that share a network with it, and from nodes. It may connect
+outside the cluster if one of its networks is not `internal`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ __all__ = ["LocalTask", "hardware_address", "local_entries", "local_task"]
 
 @dataclass(frozen=True, slots=True)
 class LocalTask:
-    """What the table has of a container of this node.
+    """The data that the nftables table needs about a container on this node.
 
     Attributes:
         address: Its IPv4 address.
@@ -34,7 +34,7 @@ class LocalTask:
 
 
 def hardware_address(address: str) -> str:
-    """Return the hardware address for an IPv4 address, as Docker makes them."""
+    """Derive a MAC address from an IPv4 address, as Docker does."""
     return "02:42:" + ":".join(f"{byte:02x}" for byte in ipaddress.IPv4Address(address).packed)
 
 
@@ -50,7 +50,9 @@ def local_task(address: str, template: TaskTemplate, parts: ProjectParts) -> Loc
         for spec, attachment in zip(specs, template.networks, strict=True)
     }
     may_leave = not specs or any(spec is None or not spec.internal for spec in specs)
-    mac = next((each.mac_address for each in template.networks if each.mac_address), "")
+    mac = next(
+        (attachment.mac_address for attachment in template.networks if attachment.mac_address), ""
+    )
     return LocalTask(
         address, (mac or hardware_address(address)).lower(), tuple(sorted(names)), may_leave
     )

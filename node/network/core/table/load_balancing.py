@@ -1,10 +1,11 @@
-"""Makes the table entries that balance a service's connections over its usable endpoints.
+"""Builds the nftables entries that load-balance a service over its usable endpoints.
 
-The same rule as for DNS decides which are usable (`node/core/usable_endpoints.py`). An endpoint
-keeps its place when others come and go, so that one change is a few elements: the last one moves to
-a place that becomes free. In a canary update endpoints have several places, by the share of
-their revision. With session affinity the places are `STICKY_PLACES` buckets of clients,
-each assigned by rendezvous hashing: when an endpoint goes, only its own clients move.
+The same rule as for DNS decides which are usable (`node/core/usable_endpoints.py`). A *place* is an
+index in the service's backend list. An endpoint keeps its index when others come and go, and the
+last one moves into a freed index, so one change touches few elements. In a canary update, endpoints
+are repeated according to their revision's traffic share. With session affinity the indexes are
+`STICKY_PLACES` client buckets, assigned by rendezvous hashing: when an endpoint is removed, only
+its own clients move.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ PROTOCOLS: Final = {PortProtocol.TCP: "tcp", PortProtocol.UDP: "udp"}  # SCTP is
 
 @dataclass(frozen=True, slots=True, order=True)
 class HeldPort:
-    """A port of the node that leads to containers.
+    """A published port on the node that forwards to containers.
 
     Attributes:
         protocol: "tcp" or "udp".
@@ -104,18 +105,18 @@ def service_table(
     if all(share is None for share in shares.values()):
         usable = list(dict.fromkeys(usable))  # on the stack of one machine they have one address
     arrangement = arranged(places, usable[:PLACES_MAX])
-    targets = _sticky(arrangement, shares) if facts.affinity else arrangement
+    targets = _assign_buckets(arrangement, shares) if facts.affinity else arrangement
     entries: dict[Entry, str] = {}
     if facts.vip and ":" not in facts.vip:
-        entries |= _family("vip", facts.vip, targets, facts.affinity)
+        entries |= _family_entries("vip", facts.vip, targets, facts.affinity)
     for _, address in facts.static:
-        entries |= _family("vip", address, targets, facts.affinity)
+        entries |= _family_entries("vip", address, targets, facts.affinity)
     inside = tuple(filter(layout.holds, arrangement))
-    inner = _sticky(inside, shares) if facts.affinity else inside
+    inner = _assign_buckets(inside, shares) if facts.affinity else inside
     for port in ports:
-        found = [f"{address} . {port.target}" for address in inner]
-        entries |= _port_family(
-            port.protocol, port.host_ip, port.number, found, is_sticky=facts.affinity
+        port_targets = [f"{address} . {port.target}" for address in inner]
+        entries |= _port_entries(
+            port.protocol, port.host_ip, port.number, port_targets, is_sticky=facts.affinity
         )
     return ServiceTable(arrangement, entries)
 
@@ -124,8 +125,8 @@ def service_keys(facts: ServiceFacts | None, ports: Iterable[HeldPort]) -> froze
     """Return the entries that packets for a service match: its addresses and its ports."""
     keys = {_port_key(port.protocol, port.host_ip, port.number) for port in ports}
     if facts is not None:
-        own = (facts.vip, *(address for _, address in facts.static))
-        keys |= {("vip", address) for address in own if address}
+        addresses = (facts.vip, *(address for _, address in facts.static))
+        keys |= {("vip", address) for address in addresses if address}
     return frozenset(Entry(f"{family}s", key) for family, key in keys)
 
 
@@ -139,9 +140,9 @@ def host_entries(held: Iterable[tuple[HeldPort, str]]) -> Entries:
     for port, address in held:
         addresses.setdefault(port, []).append(address)
     entries: dict[Entry, str] = {}
-    for port, found in addresses.items():
-        targets = [f"{address} . {port.target}" for address in sorted(found)]
-        entries |= _port_family(port.protocol, port.host_ip, port.number, targets, is_sticky=False)
+    for port, task_addresses in addresses.items():
+        targets = [f"{address} . {port.target}" for address in sorted(task_addresses)]
+        entries |= _port_entries(port.protocol, port.host_ip, port.number, targets, is_sticky=False)
     return entries
 
 
@@ -151,7 +152,7 @@ def membership_entries(
     networks: Collection[str],
     layout: Layout,
 ) -> Entries:
-    """Return the entries by which the filter knows a service and its containers.
+    """Return the entries that record a service's addresses as members of its networks.
 
     An address that the file gives the service has them even without endpoints and members of its
     network, so that its packets never go to the machine's router.
@@ -203,7 +204,7 @@ def flow_addresses(views: Iterable[EndpointView], layout: Layout) -> frozenset[s
 
 
 def arranged(places: Sequence[str], usable: Sequence[str]) -> tuple[str, ...]:
-    """Return the usable addresses by place, moving as few of them as possible."""
+    """Return the backend list for the usable addresses, moving as few as possible."""
     left = Counter(usable)
     kept: list[str | None] = []
     for known in places:
@@ -223,10 +224,11 @@ def arranged(places: Sequence[str], usable: Sequence[str]) -> tuple[str, ...]:
     return tuple(address for address in result if address is not None)
 
 
-def _sticky(addresses: Sequence[str], shares: Mapping[str, int | None]) -> tuple[str, ...]:
-    """Return the endpoint of each bucket of clients.
+def _assign_buckets(addresses: Sequence[str], shares: Mapping[str, int | None]) -> tuple[str, ...]:
+    """Assign an endpoint to each client bucket, for session affinity.
 
-    A share of the traffic is one of the buckets, at least one: a greater one has the same and more.
+    A canary's traffic share becomes a share of the buckets, at least one. A larger share keeps the
+    same buckets and adds more.
     """
     if not addresses:
         return ()
@@ -235,14 +237,17 @@ def _sticky(addresses: Sequence[str], shares: Mapping[str, int | None]) -> tuple
     old = tuple(address for address in unique if shares.get(address) is None)
     percent = min((shares[address] or 0 for address in new), default=0)
     count = 0 if not new else max(1, round(STICKY_PLACES * percent / 100))
-    first = sorted(range(STICKY_PLACES), key=lambda bucket: _rank("", bucket))[:count]
+    first = sorted(range(STICKY_PLACES), key=lambda bucket: _rendezvous_score("", bucket))[:count]
     return tuple(
-        max((new if bucket in first else old) or unique, key=lambda each: _rank(each, bucket))
+        max(
+            (new if bucket in first else old) or unique,
+            key=lambda candidate: _rendezvous_score(candidate, bucket),
+        )
         for bucket in range(STICKY_PLACES)
     )
 
 
-def _rank(address: str, bucket: int) -> bytes:
+def _rendezvous_score(address: str, bucket: int) -> bytes:
     return hashlib.blake2b(f"{bucket} {address}".encode(), digest_size=8).digest()
 
 
@@ -256,11 +261,11 @@ def published_ports(facts: ServiceFacts) -> tuple[HeldPort, ...]:
     )
 
 
-def _port_family(
+def _port_entries(
     protocol: str, host_ip: str, number: int, targets: Sequence[str], *, is_sticky: bool
 ) -> dict[Entry, str]:
     family, key = _port_key(protocol, host_ip, number)
-    return _family(family, key, targets, is_sticky)
+    return _family_entries(family, key, targets, is_sticky)
 
 
 def _port_key(protocol: str, host_ip: str, number: int) -> tuple[str, str]:
@@ -269,7 +274,9 @@ def _port_key(protocol: str, host_ip: str, number: int) -> tuple[str, str]:
     return "pub", f"{protocol} . {number}"
 
 
-def _family(family: str, key: str, targets: Sequence[str], is_sticky: bool) -> dict[Entry, str]:
+def _family_entries(
+    family: str, key: str, targets: Sequence[str], is_sticky: bool
+) -> dict[Entry, str]:
     if not targets:
         return {}
     pick = pick_name(family, len(targets), is_sticky=is_sticky)

@@ -1,9 +1,8 @@
-"""Reads the table that the previous daemon left, and keeps what may still be served of it.
+"""Parses the previous daemon's nftables table, to keep its entries while gossip catches up.
 
-A daemon that has just started has heard little of gossip. Until the handover ends (`handover.py`),
-the previous table's entries stay in the new table, behind everything that this daemon knows itself:
-a service that gossip tells of replaces its own entries, and containers of this node that have ended
-are left out at once.
+Until the handover ends (`handover.py`), the previous entries stay in the new table, with lower
+precedence than everything that this daemon knows. A service that gossip reports replaces its old
+entries, and local containers that have exited are dropped immediately.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ _ELEMENTS: Final = re.compile(r"elements = \{(.*?)\}", re.DOTALL)
 
 @dataclass(frozen=True, slots=True)
 class _Target:
-    """The endpoints behind one key, by place."""
+    """The backend list of one key."""
 
     places: tuple[str, ...]
     is_sticky: bool
@@ -35,19 +34,19 @@ class PreviousTable:
 
     def __init__(self, listing: str) -> None:
         """Read what `nft list table` printed; unknown parts are left out."""
-        found = {match[1]: dict(_elements(match[2])) for match in _SET.finditer(listing)}
+        sets = {match[1]: dict(_parse_elements(match[2])) for match in _SET.finditer(listing)}
         self._members = {
             Entry(name, key): ""
-            for name, elements in found.items()
+            for name, elements in sets.items()
             if name in ("known", STATICS) or name.startswith("net_")
             for key in elements
         }
         self._targets: dict[Entry, _Target] = {}
         for family in FAMILIES:
-            for key, verdict in found.get(f"{family}s", {}).items():
+            for key, verdict in sets.get(f"{family}s", {}).items():
                 pick = re.fullmatch(rf"goto {family}_(pick|stick)_(\d+)", verdict)
                 places = [
-                    found.get(place_name(family, place), {}).get(key, "")
+                    sets.get(place_name(family, place), {}).get(key, "")
                     for place in range(int(pick[2]) if pick else 0)
                 ]
                 if pick and all(places):
@@ -57,15 +56,15 @@ class PreviousTable:
     def entries(self) -> Entries:
         """Return its entries for the new table."""
         entries: dict[Entry, str] = dict(self._members)
-        for found, target in self._targets.items():
-            family, count = found.name.removesuffix("s"), len(target.places)
-            entries[found] = f"goto {pick_name(family, count, is_sticky=target.is_sticky)}"
-            for place, where in enumerate(target.places):
-                entries[Entry(place_name(family, place), found.key)] = where
+        for entry, target in self._targets.items():
+            family, count = entry.name.removesuffix("s"), len(target.places)
+            entries[entry] = f"goto {pick_name(family, count, is_sticky=target.is_sticky)}"
+            for place, backend in enumerate(target.places):
+                entries[Entry(place_name(family, place), entry.key)] = backend
         return entries
 
     def addresses(self) -> frozenset[str]:
-        """Return the containers that it leads to."""
+        """Return the addresses of the containers that it forwards to."""
         return frozenset(
             _address(place) for target in self._targets.values() for place in target.places
         )
@@ -79,23 +78,23 @@ class PreviousTable:
         """
         looked_at = self._targets.keys() if only is None else self._targets.keys() & set(only)
         changed = False
-        for found in list(looked_at):
-            target = self._targets[found]
+        for entry in list(looked_at):
+            target = self._targets[entry]
             kept = [place for place in target.places if not is_gone(_address(place))]
             if len(kept) == len(target.places):
                 continue
             changed = True
             if not kept:
-                del self._targets[found]
+                del self._targets[entry]
                 continue
             # Spreads the clients of the missing endpoints over the others.
             count = len(target.places) if target.is_sticky else len(kept)
             places = tuple(kept[place % len(kept)] for place in range(count))
-            self._targets[found] = _Target(places, target.is_sticky)
+            self._targets[entry] = _Target(places, target.is_sticky)
         return changed
 
 
-def _elements(body: str) -> Iterator[tuple[str, str]]:
+def _parse_elements(body: str) -> Iterator[tuple[str, str]]:
     match = _ELEMENTS.search(body)
     for element in match[1].split(",") if match else ():
         key, _, value = " ".join(element.split()).partition(" : ")

@@ -1,23 +1,23 @@
-"""Writes the static part of dray's nftables table, and the parts that its entries refer to.
+"""Generates the nftables chains and sets for load balancing, NAT and network isolation.
 
 There is one table, `ip dray`, which is replaced or changed in single transactions. Its base chains
-stay the same while the daemon runs; what changes are elements of sets and maps (`state.py`), and
-the chains and maps that are added for them.
+are fixed while the daemon runs. Only the elements of sets and maps change (`state.py`), along with
+the chains and maps that they refer to.
 
-**Balancing.** A map leads from the packet's destination to a chain that picks one of n places at
-random, and the map of that place has the endpoint. Three families work like this: `vip` (a
-service's own address, all ports), `pub` (a published port on every address of the node) and `at` (a
-published port on one address). So the cost of a packet does not grow with the number of services,
-no packet mark is used, and one changed endpoint is one changed element.
+**Load balancing.** A map sends the packet's destination to a chain that picks one of n backend
+indexes (*places*) at random, and that index's map holds the endpoint. Three families work this way:
+`vip` (a service's virtual IP, all ports), `pub` (a port published on every address of the node) and
+`at` (a port published on one address). So the per-packet cost does not grow with the number of
+services, no packet mark is used, and one changed endpoint is one changed element.
 
 A container's packets to a VIP are translated only if it shares a network with the service, and are
-refused otherwise. Refusing them after the translation would fail between containers of one node:
-the kernel's reset would not be translated back. An address that a Compose file gives a service is
-one more key of the family `vip`.
+rejected otherwise. Rejecting them after translation would fail between containers on one node,
+because the kernel's reset would not be translated back. A static address from a Compose file is one
+more key of the `vip` family.
 
-**Filtering** is done by the destination's node, before Docker's rules (priority -5 and 0): the
-destination's address leads to a chain with the sets of addresses on its Compose networks. For
-Docker's drops, which an accept here does not overrule, see `accept_rules.py`.
+**Filtering** is done on the destination node, before Docker's rules (priority -5 and 0): the
+destination address selects a chain with the address sets of its Compose networks. For Docker's
+drops, which an accept here does not override, see `accept_rules.py`.
 """
 
 from __future__ import annotations
@@ -107,14 +107,14 @@ class Layout:
         return gateway(self.subnet)
 
     def holds(self, address: str) -> bool:
-        """Return whether an IPv4 address is of the cluster's range; that of a node is not."""
+        """Return whether an IPv4 address is in the cluster's container range."""
         first, last = _bounds(self.range_cidr)
-        return first <= _number(address) <= last
+        return first <= _address_to_int(address) <= last
 
     def is_own(self, address: str) -> bool:
         """Return whether an IPv4 address is one of this node's subnet."""
         first, last = _bounds(self.subnet)
-        return first <= _number(address) <= last
+        return first <= _address_to_int(address) <= last
 
     @property
     def gateway_interface(self) -> str:
@@ -123,7 +123,7 @@ class Layout:
 
 
 @functools.lru_cache(maxsize=16_384)  # called for all endpoints of a service when one changes
-def _number(address: str) -> int:
+def _address_to_int(address: str) -> int:
     return int(ipaddress.IPv4Address(address))
 
 
@@ -134,25 +134,25 @@ def _bounds(cidr: str) -> tuple[int, int]:
 
 
 def skeleton(layout: Layout) -> list[str]:
-    """Return the lines that make the table again, without elements."""
+    """Return the commands that recreate the table, without elements."""
     return [
         f"table ip {TABLE}",
         f"delete table ip {TABLE}",
         f"table ip {TABLE} {{",
-        *_sets(),
-        *_filter(layout),
-        *_tunnel_guard(layout),
-        *_translation(layout),
+        *_set_declarations(),
+        *_filter_chains(layout),
+        *_raw_chains(layout),
+        *_nat_chains(layout),
         "}",
     ]
 
 
-def _sets() -> list[str]:
+def _set_declarations() -> list[str]:
     addresses = ("peers", "gateways", "known", "egress", STATICS)
     return [
         *(f"set {name} {{ type ipv4_addr; }}" for name in addresses),
-        # Containers that may sleep, those among them that take no connections now, and those that
-        # somebody has connected to.
+        # For scale to zero: `watched` has containers that may sleep, `held` those that accept no
+        # connections now, and `ARRIVED` those that a client has connected to.
         "set watched { type ipv4_addr; }",
         "set held { type ipv4_addr; }",
         f"set {ARRIVED} {{ type ipv4_addr; size 65535; flags dynamic; }}",
@@ -164,7 +164,7 @@ def _sets() -> list[str]:
     ]
 
 
-def _filter(layout: Layout) -> list[str]:
+def _filter_chains(layout: Layout) -> list[str]:
     cluster = f"{{ {layout.range_cidr}, {layout.vip_range_cidr} }}"
     return [
         # The kernel limits the rate of ICMP errors, not that of resets.
@@ -172,7 +172,7 @@ def _filter(layout: Layout) -> list[str]:
         "meta l4proto tcp reject with tcp reset",
         "reject",
         "}",
-        # Packets of a source that gossip has not told of yet are dropped, so that TCP tries again.
+        # Drop rather than reject a source that gossip has not reported yet, so that TCP retries.
         "chain refuse {",
         "ip saddr @known goto deny",
         "drop",
@@ -192,7 +192,7 @@ def _filter(layout: Layout) -> list[str]:
         f'oifname "{TUNNEL}" accept',  # the destination's node decides
         f"ip daddr {cluster} goto deny",  # no node has that address
         f"ip daddr @{STATICS} goto deny",  # of another network, or without endpoints
-        *(f"ip daddr @peers {closed} goto deny" for closed in _closed(layout)),
+        *(f"ip daddr @peers {closed} goto deny" for closed in _closed_port_matches(layout)),
         "ip saddr @egress accept",
         "goto deny",
         "}",
@@ -209,7 +209,10 @@ def _filter(layout: Layout) -> list[str]:
         "}",
         "chain input {",
         "type filter hook input priority -5; policy accept;",
-        *(f'iifname {{ "{BRIDGE}", "{TUNNEL}" }} {closed} goto deny' for closed in _closed(layout)),
+        *(
+            f'iifname {{ "{BRIDGE}", "{TUNNEL}" }} {closed} goto deny'
+            for closed in _closed_port_matches(layout)
+        ),
         "}",
         "chain output {",
         "type filter hook output priority -5; policy accept;",
@@ -219,13 +222,13 @@ def _filter(layout: Layout) -> list[str]:
     ]
 
 
-def _closed(layout: Layout) -> list[str]:
+def _closed_port_matches(layout: Layout) -> list[str]:
     """Return the match of ports on nodes that are closed to containers, if there are any."""
     ports = ", ".join(map(str, layout.closed_ports))
     return [f"tcp dport {{ {ports} }}"] if ports else []
 
 
-def _tunnel_guard(layout: Layout) -> list[str]:
+def _raw_chains(layout: Layout) -> list[str]:
     """Return the chains at priority -300, which every packet passes: they have few rules."""
     return [
         "chain raw_inside {",
@@ -257,14 +260,14 @@ def _tunnel_guard(layout: Layout) -> list[str]:
     ]
 
 
-def _translation(layout: Layout) -> list[str]:
+def _nat_chains(layout: Layout) -> list[str]:
     # The gateway's address is left out: it serves DNS, also when a service publishes port 53.
     published = [
         f"fib daddr type local ip daddr != {layout.gateway} "
         "ip daddr . meta l4proto . th dport vmap @ats",
         f"fib daddr type local ip daddr != {layout.gateway} meta l4proto . th dport vmap @pubs",
     ]
-    own = f'{{ "{BRIDGE}", "{TUNNEL}" }}'
+    dray_devices = f'{{ "{BRIDGE}", "{TUNNEL}" }}'
     return [
         "chain balance {",
         "ip daddr vmap @vips",
@@ -297,8 +300,8 @@ def _translation(layout: Layout) -> list[str]:
         # Replies must come back through this node, which has the translation.
         f'oifname "{TUNNEL}" ip saddr != {layout.range_cidr} snat to {layout.gateway}',
         f'oifname "{TUNNEL}" ct status dnat {_is_published(layout)} snat to {layout.gateway}',
-        f"oifname {own} ip saddr 127.0.0.0/8 snat to {layout.gateway}",
-        f"ip saddr {layout.subnet} oifname != {own} ip daddr != {layout.range_cidr} masquerade",
+        f"oifname {dray_devices} ip saddr 127.0.0.0/8 snat to {layout.gateway}",
+        f"ip saddr {layout.subnet} oifname != {dray_devices} ip daddr != {layout.range_cidr} masquerade",
         "}",
     ]
 
@@ -325,12 +328,12 @@ def tracking_timeouts(layout: Layout, timeouts_s: Mapping[str, int]) -> list[str
         f"{state} : {seconds}"
         for state, seconds in {**timeouts_s, "time_wait": 1, "close": 1}.items()
     )
-    own = f"ip daddr {{ {layout.range_cidr}, {layout.vip_range_cidr} }}"
+    to_cluster = f"ip daddr {{ {layout.range_cidr}, {layout.vip_range_cidr} }}"
     published = f"ct status dnat {_is_published(layout)}"
     matches = (
-        ("pre", own),
+        ("pre", to_cluster),
         ("pre", f"ip daddr @{STATICS}"),
-        ("out", own),
+        ("out", to_cluster),
         ("post", f"ip saddr {layout.range_cidr} {published}"),
         ("post", f'oifname "{BRIDGE}" {published}'),
     )
@@ -347,12 +350,12 @@ def tracking_timeouts(layout: Layout, timeouts_s: Mapping[str, int]) -> list[str
 
 
 def place_name(family: str, place: int) -> str:
-    """Return the map with the endpoints at one place."""
+    """Return the name of the map that holds the endpoints at one backend index."""
     return f"{family}_{place}"
 
 
 def place_structure(family: str, place: int) -> list[str]:
-    """Return the commands that add one place of a family."""
+    """Return the commands that add the map and chain for one backend index of a family."""
     key, packet, value, guard = FAMILIES[family]
     name = place_name(family, place)
     kind = "ip" if " . " in value else ""
@@ -366,12 +369,12 @@ def place_structure(family: str, place: int) -> list[str]:
 
 
 def pick_name(family: str, places: int, *, is_sticky: bool) -> str:
-    """Return the chain that picks one of so many places."""
+    """Return the name of the chain that picks one of `places` backends."""
     return f"{family}_{'stick' if is_sticky else 'pick'}_{places}"
 
 
 def pick_structure(family: str, places: int, *, is_sticky: bool) -> list[str]:
-    """Return the commands that add the chain that picks one of so many places."""
+    """Return the commands that add the chain that picks one of `places` backends."""
     name = pick_name(family, places, is_sticky=is_sticky)
     index = (
         f"jhash ip saddr mod {places} seed {_STICKY_SEED:#x}"

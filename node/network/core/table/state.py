@@ -1,11 +1,11 @@
-"""Computes the nftables commands that bring dray's table from its last state to the wanted one.
+"""Diffs the desired nftables entries against the last written ones, as one transaction.
 
-`TableState` collects *entries* from owners (a service, a task, the peers) and returns the
-difference to what was written last as one transaction. After writing it the caller calls `written`;
-after an error it writes the whole table with `rebuild_text`.
+`TableState` collects *entries* (set and map elements) from owners: a service, a task, the peers.
+After applying a transaction the caller calls `written`; after an error it replaces the whole table
+with `rebuild_text`.
 
-When owners want different values for one key (two services publish one port), the first owner in
-alphabetical order has it until it gives it up.
+If owners want different values for one key (two services publish the same port), the alphabetically
+first owner wins until it releases the key.
 """
 
 from __future__ import annotations
@@ -70,16 +70,16 @@ class TableState:
         """Start empty, with nothing written."""
         self._layout = layout
         self._wanted: dict[Entry, dict[str, str]] = {}
-        self._served: dict[Entry, str] = {}  # the value of the first owner
+        self._effective: dict[Entry, str] = {}  # the value of the first owner
         self._owned: dict[str, Entries] = {}
         self._groups: dict[str, tuple[str, ...]] = {}
         self._shared: set[Entry] = set()  # wanted by several owners
-        self._touched: dict[Entry, None] = {}  # since the last write, in order
-        self._later: dict[Entry, None] = {}  # left out of a rebuild, for the next write
+        self._dirty: dict[Entry, None] = {}  # since the last write, in order
+        self._deferred: dict[Entry, None] = {}  # left out of a rebuild, for the next write
         self._applied: dict[Entry, str | None] = {}
         self._declared: set[str] = set()
-        self._sent: dict[Entry, str | None] = {}  # what the latest text changes
-        self._sent_names: set[str] = set()
+        self._pending: dict[Entry, str | None] = {}  # changes in the latest transaction
+        self._pending_names: set[str] = set()
 
     @property
     def layout(self) -> Layout:
@@ -93,12 +93,12 @@ class TableState:
             wanted = self._wanted[entry]
             del wanted[owner]
             if wanted:
-                self._served[entry] = wanted[min(wanted)]
+                self._effective[entry] = wanted[min(wanted)]
             else:
-                del self._wanted[entry], self._served[entry]
+                del self._wanted[entry], self._effective[entry]
             if len(wanted) < 2:
                 self._shared.discard(entry)
-            self._touched[entry] = None
+            self._dirty[entry] = None
         for entry, value in entries.items():
             if before.get(entry) != value:
                 wanted = self._wanted.setdefault(entry, {})
@@ -106,8 +106,8 @@ class TableState:
                 if len(wanted) > 1:
                     self._shared.add(entry)
                     value = wanted[min(wanted)]
-                self._served[entry] = value
-                self._touched[entry] = None
+                self._effective[entry] = value
+                self._dirty[entry] = None
         if entries:
             self._owned[owner] = entries
         else:
@@ -130,20 +130,20 @@ class TableState:
 
     def contested(self) -> dict[Entry, tuple[str, ...]]:
         """Return every entry that owners want with different values, with the owners in order."""
-        found = {entry: self._wanted[entry] for entry in self._shared}
+        owners_by_entry = {entry: self._wanted[entry] for entry in self._shared}
         return {
             entry: tuple(sorted(wanted))
-            for entry, wanted in found.items()
+            for entry, wanted in owners_by_entry.items()
             if len(set(wanted.values())) > 1
         }
 
     def value(self, entry: Entry) -> str | None:
         """Return what an entry should be; None: it should not be there."""
-        return self._served.get(entry)
+        return self._effective.get(entry)
 
     def change_text(self) -> str:
         """Return the transaction from what was last written to what is wanted; empty: nothing."""
-        return self._difference(self._touched)
+        return self._diff_commands(self._dirty)
 
     def rebuild_text(self, layout: Layout | None = None) -> str:
         """Return the transaction that replaces the whole table, whatever is there.
@@ -156,15 +156,15 @@ class TableState:
         """
         self._layout = layout or self._layout
         self._applied, self._declared = {}, set()
-        self._later = {entry: None for entry in self._wanted if entry.name == _DEFERRED}
-        self._touched = {entry: None for entry in self._wanted if entry.name != _DEFERRED}
-        return "\n".join(skeleton(self._layout)) + "\n" + self._difference(self._touched)
+        self._deferred = {entry: None for entry in self._wanted if entry.name == _DEFERRED}
+        self._dirty = {entry: None for entry in self._wanted if entry.name != _DEFERRED}
+        return "\n".join(skeleton(self._layout)) + "\n" + self._diff_commands(self._dirty)
 
-    def _difference(self, entries: Iterable[Entry]) -> str:
+    def _diff_commands(self, entries: Iterable[Entry]) -> str:
         gone: defaultdict[str, list[str]] = defaultdict(list)
         new: defaultdict[str, list[str]] = defaultdict(list)
         sent: dict[Entry, str | None] = {}
-        applied, served = self._applied, self._served
+        applied, served = self._applied, self._effective
         for entry in entries:  # tens of thousands
             old, wanted = applied.get(entry), served.get(entry)
             if old == wanted:
@@ -175,7 +175,7 @@ class TableState:
                 gone[name].append(f"{key} : {old}" if old else key)
             if wanted is not None:
                 new[name].append(f"{key} : {wanted}" if wanted else key)
-        self._sent, self._sent_names = sent, set()
+        self._pending, self._pending_names = sent, set()
         if not gone and not new:
             return ""
         lines = self._missing_structures(new.keys())
@@ -184,19 +184,19 @@ class TableState:
         return "\n".join(lines) + "\n"
 
     def written(self) -> None:
-        """Record that the latest text was carried out."""
-        self._declared |= self._sent_names
-        self._applied |= self._sent
-        for entry in [entry for entry, value in self._sent.items() if value is None]:
+        """Record that the latest transaction was applied."""
+        self._declared |= self._pending_names
+        self._applied |= self._pending
+        for entry in [entry for entry, value in self._pending.items() if value is None]:
             del self._applied[entry]
-        self._touched, self._later = self._later, {}
-        self._sent, self._sent_names = {}, set()
+        self._dirty, self._deferred = self._deferred, {}
+        self._pending, self._pending_names = {}, set()
 
     def _missing_structures(self, names: Set[str]) -> list[str]:
         lines: list[str] = []
-        for name, commands in self._structures(names, set(self._sent.values())):
-            if name not in self._declared and name not in self._sent_names:
-                self._sent_names.add(name)
+        for name, commands in self._structures(names, set(self._pending.values())):
+            if name not in self._declared and name not in self._pending_names:
+                self._pending_names.add(name)
                 lines += commands
         return lines
 
@@ -214,34 +214,34 @@ class TableState:
         }
         networks = {n for n in names if n.startswith("net_")}
         networks |= {n for target in targets for n in self._groups.get(target, ())}
-        made = [(name, network_structure(name)) for name in sorted(networks)]
-        made += [
+        structures = [(name, network_structure(name)) for name in sorted(networks)]
+        structures += [
             (target, group_structure(target, self._groups[target]))
             for target in sorted(targets & self._groups.keys())
         ]
-        picks = [_parsed_pick(target) for target in sorted(targets - self._groups.keys())]
+        picks = [_parse_picker_name(target) for target in sorted(targets - self._groups.keys())]
         places = {(family, place) for family, count, _ in picks for place in range(count)}
-        places |= {place for name in names if (place := _parsed_place(name)) is not None}
-        made += [
+        places |= {place for name in names if (place := _parse_backend_map_name(name)) is not None}
+        structures += [
             (f"{family}_{place}", place_structure(family, place))
             for family, place in sorted(places)
         ]
-        made += [
+        structures += [
             (target, pick_structure(family, count, is_sticky=is_sticky))
             for target, (family, count, is_sticky) in zip(
                 sorted(targets - self._groups.keys()), picks, strict=True
             )
         ]
-        return made
+        return structures
 
 
-def _parsed_pick(name: str) -> tuple[str, int, bool]:
+def _parse_picker_name(name: str) -> tuple[str, int, bool]:
     family, kind, count = name.split("_")
     assert family in FAMILIES, name
     return family, int(count), kind == "stick"
 
 
-def _parsed_place(name: str) -> tuple[str, int] | None:
+def _parse_backend_map_name(name: str) -> tuple[str, int] | None:
     """Return the arguments of `place_name`; None: it is another set."""
     family, _, place = name.partition("_")
     return (family, int(place)) if family in FAMILIES else None
