@@ -1,1 +1,1 @@
-"""The node daemon: runs the containers that are assigned to this machine."""
+"""The node daemon: runs the containers that the scheduler assigns to this node."""

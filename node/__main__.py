@@ -1,4 +1,4 @@
-"""Entry point of `dray node`: run, config and doctor."""
+"""Implements the `dray node` commands `run`, `config` and `doctor`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 
 __all__ = ["main"]
 
-# Required settings that the doctor can do without: in a shell the unit's variables are not set.
+# Placeholders for required settings that the doctor does not use; a shell lacks the unit's
+# variables.
 UNUSED: Final = ("--scheduler=127.0.0.1:7400", "--name=unused", "--advertise=127.0.0.1")
 
 
@@ -34,7 +35,7 @@ def main(action: str, arguments: Sequence[str]) -> int:
         DrayError: A setting is wrong, or the daemon cannot go on; the message says what to do.
     """
     if action != "run":
-        return _other(action, arguments)
+        return _run_short_command(action, arguments)
     reading = SettingsProcess("dray.node.settings", "NodeSettings", arguments)
     from dray.node.server import Server  # meanwhile
 
@@ -46,8 +47,8 @@ def main(action: str, arguments: Sequence[str]) -> int:
     return 0
 
 
-def _other(action: str, arguments: Sequence[str]) -> int:
-    """Print the settings, or check the machine's network."""
+def _run_short_command(action: str, arguments: Sequence[str]) -> int:
+    """Print the settings, or diagnose the host's network."""
     from dray.node.settings import NodeSettings
 
     try:

@@ -1,4 +1,4 @@
-"""Runs programs that are to outlive the node's daemon."""
+"""Wraps commands in a systemd scope so that they outlive the node daemon's unit."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ CGROUPS: Final = Path("/proc/self/cgroup")  # "0::/system.slice/dray-node.servic
 def outside_unit(
     command: tuple[str, ...], name: str, about: str, cgroups: Path = CGROUPS
 ) -> tuple[str, ...]:
-    """Return a command that runs another one outside of the service that this process is of.
+    """Return a command that runs `command` outside this process's systemd service.
 
-    systemd ends whatever else is in a unit's control group when it stops the unit. Where this is
-    none, or systemd cannot be asked, it is the same command.
+    When systemd stops a unit, it kills everything in the unit's control group. If this process is
+    not in a service, or systemd-run is missing, the command is returned unchanged.
 
     Args:
         command: The command.
-        name: What its scope is called, with a number.
-        about: What it is, for people.
-        cgroups: The control groups of this process.
+        name: The prefix of the scope's unit name.
+        about: The scope's description.
+        cgroups: The file that lists this process's control groups.
     """
     tool = shutil.which("systemd-run")
     if tool is None or ".service" not in cgroups.read_text():
         return command
     options = ("--scope", "--quiet", "--collect", "--slice=system.slice")
-    # When the machine stops, it is needed until the last container has ended.
+    # At host shutdown the scope is needed until the last container has exited.
     properties = ("--property=DefaultDependencies=no", "--property=CPUWeight=1000")
     unit = f"--unit={name}-{secrets.token_hex(4)}"
     return (tool, *options, *properties, unit, f"--description={about}", "--", *command)

@@ -1,4 +1,4 @@
-"""Keeps a copy of a node's disk from running beside the original.
+"""Detects a cloned node disk, and keeps the clone from running alongside the original.
 
 The newest daemon with a node id wins in gossip, so after each boot the daemon asks the leader
 before it starts anything. A copy stays idle, also when the original is away later, until the
@@ -103,7 +103,9 @@ class CloneCheck:
             if last.original:
                 original = last.original
                 await self.ask_leader()
-            elif last.boot_id != self.here.boot_id and (original := await self._find(last)):
+            elif last.boot_id != self.here.boot_id and (
+                original := await self._find_original(last)
+            ):
                 await self._store(replace(last, original=original))
             else:
                 break
@@ -121,7 +123,7 @@ class CloneCheck:
             await self._store(replace(self.here, original=original))
         return original or ""
 
-    async def _find(self, last: Host) -> str:
+    async def _find_original(self, last: Host) -> str:
         """Return the address of the original; empty: this host is no copy.
 
         A daemon at the previous address may be the original without a stream to the leader, or

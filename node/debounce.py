@@ -1,4 +1,4 @@
-"""Debounces the changes that the name server hears of while many containers start.
+"""Debounces endpoint updates to the DNS server while many containers start.
 
 Each start is a change on every node of the cluster. Changes that only add endpoints are passed on
 once a second; the loss of an endpoint, or the first one of a service, at once. The kernel's
@@ -27,38 +27,40 @@ class DebouncedViews:
         """Take the views from another source."""
         self._source = source
         self._clock = clock
-        self._told: FactView | None = None
+        self._delivered: FactView | None = None
         self._added_at_s = float("-inf")
 
     def view(self) -> FactView:
         """Return the newest view."""
-        self._told = self._source.view()
-        return self._told
+        self._delivered = self._source.view()
+        return self._delivered
 
     async def wait_view(self, after_sequence: int) -> FactView:
         """Return a view with a higher sequence, once it is urgent or its delay is over."""
         newer = await self._source.wait_view(after_sequence)
-        told = self._told
-        if told is not None and told.sequence == after_sequence:
-            newer = await self._waited(told, newer)
-        self._told = newer
+        delivered = self._delivered
+        if delivered is not None and delivered.sequence == after_sequence:
+            newer = await self._debounce(delivered, newer)
+        self._delivered = newer
         return newer
 
-    async def _waited(self, told: FactView, newer: FactView) -> FactView:
+    async def _debounce(self, delivered: FactView, newer: FactView) -> FactView:
         """Return the newest view once its changes are due."""
-        while newer.only_adds_since(told.sequence):
+        while newer.only_adds_since(delivered.sequence):
             if self._is_due():
                 self._added_at_s = self._clock.monotonic_s()
                 break
             await self._clock.sleep(POLL_S)
-            newer = await self._newer_or_due(newer.sequence)
+            newer = await self._wait_newer_or_due(newer.sequence)
         return newer
 
-    async def _newer_or_due(self, after_sequence: int) -> FactView:
+    async def _wait_newer_or_due(self, after_sequence: int) -> FactView:
         """Return the newest view once there is another one, or once additions are due."""
-        rest_s = self._added_at_s + ADDITIONS_EVERY_S - self._clock.monotonic_s()
-        found = await first_of(self._source.wait_view(after_sequence), self._clock.sleep(rest_s))
-        return found[0] if 0 in found else self._source.view()
+        remaining_s = self._added_at_s + ADDITIONS_EVERY_S - self._clock.monotonic_s()
+        results = await first_of(
+            self._source.wait_view(after_sequence), self._clock.sleep(remaining_s)
+        )
+        return results[0] if 0 in results else self._source.view()
 
     def _is_due(self) -> bool:
         return self._clock.monotonic_s() >= self._added_at_s + ADDITIONS_EVERY_S

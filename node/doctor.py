@@ -1,4 +1,4 @@
-"""Finds what is wrong with this node and prints how to repair it: `dray node doctor`."""
+"""Implements `dray node doctor`: diagnoses the node's network and certificate, and prints fixes."""
 
 from __future__ import annotations
 
@@ -41,19 +41,19 @@ __all__ = ["Examination", "diagnose", "examine", "report", "shell_command"]
 
 @dataclass(frozen=True, slots=True)
 class Examination:
-    """The state of a machine's network, and what is wrong with its certificate.
+    """The findings about a host's network and certificate.
 
     Attributes:
-        config: The configuration that it should have.
-        observed: What was observed.
-        found: Steps that would repair it.
+        config: The desired network configuration.
+        observed: The observed network state.
+        found: The plan that would repair it.
         chains: Chains of dray's nftables table.
-        guarded: Nodes whose packets the table lets into the tunnel.
-        silent: Peers that do not answer through the tunnel, if that alone was tried.
-        engine_problem: Why the Docker Engine could not be asked; empty: it answered.
-        trials: Results of test packets, which are sent only if nothing else is wrong.
-        later: Problems that a restart or a boot would cause, with what prevents them.
-        access: What keeps the node from the schedulers, with its repair.
+        guarded: Nodes whose packets the table admits to the tunnel.
+        silent: Peers that do not respond through the tunnel, if only that was tested.
+        engine_problem: Why the Docker Engine could not be queried; empty if it responded.
+        trials: Connectivity test results; the tests run only if nothing else is wrong.
+        later: Problems that a restart or reboot would cause, with their fixes.
+        access: Problems that keep the node from reaching the schedulers, with their fixes.
     """
 
     config: NetworkConfig
@@ -95,13 +95,13 @@ async def diagnose(settings: NodeSettings, out: TextIO) -> int:
 
 
 def _membership_problems(settings: NodeSettings) -> list[tuple[str, str]]:
-    """Return that this host is a copy or a superseded manager, with the repair. Blocks."""
-    found = []
+    """Return (problem, fix) if this host is a clone or a superseded manager. Blocks."""
+    results = []
     if (host := read_host(settings.data_dir)) is not None and host.original:
-        found.append((copy_problem(settings.name, host.original), COPY_HINT))
+        results.append((copy_problem(settings.name, host.original), COPY_HINT))
     if (marker := read_superseded(Path(OWN_FOLDER))) is not None:
-        found.append((marker.problem, marker.hint))
-    return found
+        results.append((marker.problem, marker.hint))
+    return results
 
 
 async def examine(config: NetworkConfig, engine: EngineNetworks) -> Examination:
@@ -129,7 +129,7 @@ async def examine(config: NetworkConfig, engine: EngineNetworks) -> Examination:
         )
     except DrayError as error:
         observed, problem = replace(observed, is_engine_there=False), str(error)
-    done = Examination(
+    examination = Examination(
         config,
         observed,
         plan(config, observed, reduced_mtus(observed)),
@@ -137,8 +137,8 @@ async def examine(config: NetworkConfig, engine: EngineNetworks) -> Examination:
         await asyncio.to_thread(firewall.guarded_peers),
         engine_problem=problem,
     )
-    if any(problems(done)):
-        return done
+    if any(problems(examination)):
+        return examination
     known = await asyncio.to_thread(firewall.known_containers)
     later = restart_problems(
         await engine.info(),
@@ -146,7 +146,7 @@ async def examine(config: NetworkConfig, engine: EngineNetworks) -> Examination:
         has_settings=await asyncio.to_thread(has_engine_settings),
     )
     return replace(
-        done,
+        examination,
         trials=await probe_connectivity(config, observed.links[TUNNEL].mtu, known),
         later=tuple(later),
     )
@@ -186,19 +186,23 @@ def problems(done: Examination) -> Iterator[tuple[str, str]]:
     yield from done.later
 
 
-def _table_problems(done: Examination) -> Iterator[tuple[str, str]]:
+def _table_problems(examination: Examination) -> Iterator[tuple[str, str]]:
     remedy = "restart the daemon, which writes the table again: systemctl restart dray-node"
-    missing = SKELETON_CHAINS - done.chains
+    missing = SKELETON_CHAINS - examination.chains
     if missing:
-        yield f"the nftables table dray lacks its chains {_listed(missing)}", remedy
-    peers = {peer.address for peer in done.config.peers if peer.node_id != done.config.node_id}
-    if strangers := done.guarded - peers:
-        yield f"{_listed(strangers)} may send into the tunnel, but is not a node", remedy
-    if shut := peers - done.guarded:
-        yield f"packets from {_listed(shut)} are not accepted from the tunnel", remedy
+        yield f"the nftables table dray lacks its chains {_join_sorted(missing)}", remedy
+    peers = {
+        peer.address
+        for peer in examination.config.peers
+        if peer.node_id != examination.config.node_id
+    }
+    if unknown_peers := examination.guarded - peers:
+        yield f"{_join_sorted(unknown_peers)} may send into the tunnel, but is not a node", remedy
+    if blocked_peers := peers - examination.guarded:
+        yield f"packets from {_join_sorted(blocked_peers)} are not accepted from the tunnel", remedy
 
 
-def _listed(names: Iterable[str]) -> str:
+def _join_sorted(names: Iterable[str]) -> str:
     return ", ".join(sorted(names))
 
 

@@ -1,4 +1,4 @@
-"""The interfaces of the network and of discovery, as the node's agent uses them.
+"""Defines the network and service discovery interfaces that the node's agent depends on.
 
 The container runtime's interface is `node/runtime/interface.py`.
 
@@ -58,7 +58,7 @@ class NetworkPeer:
 
 @dataclass(frozen=True, slots=True)
 class NetworkConfig:
-    """The complete configuration of the machine's network.
+    """The complete configuration of the node's network.
 
     Attributes:
         node_id: This node.
@@ -114,7 +114,7 @@ class AttachRefused:
 
 
 class NodeNetwork(Protocol):
-    """The machine's part of the cluster's network. Calls may overlap; each is idempotent."""
+    """The node's part of the overlay network. Calls may overlap; each is idempotent."""
 
     async def ensure(self, config: NetworkConfig) -> None:
         """Create or repair the bridge, the Docker network, tunnels, routes and firewall rules.
@@ -174,19 +174,19 @@ class NodeNetwork(Protocol):
         ...
 
     async def watch(self, watched: Mapping[str, bool]) -> None:
-        """Watch connections to containers of this node.
+        """Watch for connections to containers of this node, for scale to zero.
 
         Args:
-            watched: All their addresses. True: nothing answers there, and whoever connects must try
-                again, as TCP does after a second.
+            watched: All addresses to watch. True: nothing listens there, so packets are dropped and
+                the client retries, as TCP does after a second.
 
         Raises:
-            DrayError: It is not possible now; the change follows later.
+            DrayError: It is not possible now; the change is applied later.
         """
         ...
 
     async def arrivals(self) -> frozenset[str]:
-        """Return the watched addresses that somebody has connected to since the last call.
+        """Return the watched addresses that received a connection since the last call.
 
         Raises:
             DrayError: They cannot be read.
@@ -194,12 +194,12 @@ class NodeNetwork(Protocol):
         ...
 
     def problems(self) -> tuple[Fault, ...]:
-        """Return the current faults of the machine's network."""
+        """Return the current faults of the node's network."""
         ...
 
 
 class ViewSource(Protocol):
-    """What is known of all nodes and services, with a way to wait for changes."""
+    """A source of snapshots of all nodes and services, with a way to wait for changes."""
 
     def view(self) -> FactView:
         """Return the newest view."""

@@ -1,4 +1,4 @@
-"""Asks systemd whether the whole machine is going down, or only this daemon."""
+"""Detects a host reboot or power-off through systemd, and extends the daemon's stop timeout."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ EXTENSION_S: Final = 60.0  # from each request; then systemd kills the service
 
 
 class MachineStop(enum.Enum):
-    """Why a machine goes down."""
+    """The kind of host shutdown."""
 
     RESTART = 1
     OFF = 2
@@ -34,7 +34,7 @@ _TARGETS: Final = {
 
 
 async def machine_stop() -> MachineStop | None:
-    """Return why the machine goes down; None: it does not, or systemd does not answer."""
+    """Return the kind of host shutdown; None if there is none or systemd does not respond."""
     try:
         process = await asyncio.create_subprocess_exec(
             *("systemctl", "list-jobs", "--plain", "--no-legend", "--no-pager"),
@@ -67,7 +67,7 @@ def read_jobs(jobs: str) -> MachineStop | None:
 async def asking_for_time() -> AsyncIterator[None]:
     """Extend systemd's stop timeout for this service while the block runs."""
     address = os.environ.get("NOTIFY_SOCKET", "")  # noqa: TID251 - systemd's, not a setting
-    asking = asyncio.create_task(_ask_for_time(address), name="extend stop timeout")
+    asking = asyncio.create_task(_extend_timeout(address), name="extend stop timeout")
     try:
         yield
     finally:
@@ -75,7 +75,7 @@ async def asking_for_time() -> AsyncIterator[None]:
         await asyncio.wait({asking})
 
 
-async def _ask_for_time(address: str) -> None:
+async def _extend_timeout(address: str) -> None:
     if not address:
         return
     if address.startswith("@"):  # an abstract socket

@@ -1,4 +1,4 @@
-"""Exports the node's metrics to Prometheus; they are computed when it asks."""
+"""Exports the node's Prometheus metrics, computing them at each scrape."""
 
 from __future__ import annotations
 
@@ -61,13 +61,13 @@ class NodeMetrics(Collector):
         self._counted = counted
         self._members = members
         self._lateness_s = lateness_s
-        self._names = names
+        self._dns_counts = names
         self._requests = requests
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics."""
         states = tuple(self._states())
-        yield from _tasks(states)
+        yield from _task_metrics(states)
         connected = GaugeMetricFamily(
             "dray_node_leader_connected", "Whether the stream to the leader is up."
         )
@@ -87,15 +87,15 @@ class NodeMetrics(Collector):
             restarts.add_metric([loop.name], float(loop.restarts))
         yield restarts
         yield from self._gossip()
-        asked = CounterMetricFamily(
+        dns_queries = CounterMetricFamily(
             "dray_node_dns",
             "What the name server has done with queries since its process started.",
             labels=["what"],
         )
-        for what, count in dataclasses.asdict(self._names()).items():
-            asked.add_metric([what], float(count))
-        yield asked
-        yield from _answered(self._requests())
+        for what, count in dataclasses.asdict(self._dns_counts()).items():
+            dns_queries.add_metric([what], float(count))
+        yield dns_queries
+        yield from _ingress_metrics(self._requests())
 
     def _gossip(self) -> Iterator[Metric]:
         counted = CounterMetricFamily(
@@ -121,7 +121,7 @@ class NodeMetrics(Collector):
         yield late
 
 
-def _tasks(states: tuple[TaskState, ...]) -> Iterator[Metric]:
+def _task_metrics(states: tuple[TaskState, ...]) -> Iterator[Metric]:
     tasks = GaugeMetricFamily(
         "dray_node_tasks", "Tasks by the state of their newest attempt.", labels=["state"]
     )
@@ -134,11 +134,11 @@ def _tasks(states: tuple[TaskState, ...]) -> Iterator[Metric]:
         "Attempts that ended by themselves within the restart window.",
         labels=["project", "service", "slot"],
     )
-    for each in states:
-        if each.ends_unix_s:
-            slot = each.slot
+    for task in states:
+        if task.ends_unix_s:
+            slot = task.slot
             labels = [slot.project, slot.service, str(slot.slot)]
-            ends.add_metric(labels, float(len(each.ends_unix_s)))
+            ends.add_metric(labels, float(len(task.ends_unix_s)))
     yield ends
 
 
@@ -157,8 +157,8 @@ def _usage(usage: NodeUsage) -> Iterator[Metric]:
         yield gauge
 
 
-def _answered(counted: Iterable[RouteRequests]) -> Iterator[Metric]:
-    """Yield what the node's proxy has answered, by route."""
+def _ingress_metrics(counted: Iterable[RouteRequests]) -> Iterator[Metric]:
+    """Yield the ingress proxy's request metrics, by route."""
     names = ["project", "service", "url"]
     requests = CounterMetricFamily(
         "dray_node_ingress_requests", "Requests that the node's proxy has answered.", labels=names
@@ -168,24 +168,24 @@ def _answered(counted: Iterable[RouteRequests]) -> Iterator[Metric]:
         "Requests to the node's proxy that were answered with a status of 5xx.",
         labels=names,
     )
-    took = HistogramMetricFamily(
+    durations = HistogramMetricFamily(
         "dray_node_ingress_duration_seconds",
         "Requests that the node's proxy has answered, by how long they took.",
         labels=names,
     )
     failed: Counter[tuple[str, str, str]] = Counter()
-    classes: dict[tuple[str, str, str], list[int]] = {}
-    for each in counted:
-        key = (each.service.project, each.service.service, each.url)
-        failed[key] += each.errors
-        known = classes.get(key, [0] * len(DURATIONS_S))
-        classes[key] = [one + other for one, other in zip(known, each.durations, strict=True)]
-    for key, counts in classes.items():
+    buckets: dict[tuple[str, str, str], list[int]] = {}
+    for entry in counted:
+        key = (entry.service.project, entry.service.service, entry.url)
+        failed[key] += entry.errors
+        known = buckets.get(key, [0] * len(DURATIONS_S))
+        buckets[key] = [one + other for one, other in zip(known, entry.durations, strict=True)]
+    for key, counts in buckets.items():
         errors.add_metric(key, float(failed[key]))
-        limits = ["+Inf" if each == math.inf else str(each) for each in DURATIONS_S]
+        limits = ["+Inf" if bound == math.inf else str(bound) for bound in DURATIONS_S]
         requests.add_metric(key, float(sum(counts)))
         sums = map(float, itertools.accumulate(counts))
-        took.add_metric(key, list(zip(limits, sums, strict=True)), sum_value=None)
+        durations.add_metric(key, list(zip(limits, sums, strict=True)), sum_value=None)
     yield requests
     yield errors
-    yield took
+    yield durations

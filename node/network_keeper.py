@@ -1,4 +1,4 @@
-"""Tells the machine's network what it should be, whenever peers or configuration change."""
+"""Reapplies the desired network configuration whenever the peers or the node's settings change."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from dray.tasks import first_of
 
 __all__ = ["NetworkKeeper"]
 
-# A look goes through all members, and every changed endpoint of the cluster makes a new view. A
-# new peer's first container takes longer to start than this.
+# Each pass visits all members, and every endpoint change in the cluster creates a new view. A new
+# peer's first container takes longer than this to start.
 LOOK_PAUSE_S: Final = 0.2
 RETRY_S: Final = 2.0
 
@@ -40,26 +40,26 @@ class NetworkKeeper:
         wanted_by: Callable[[FactView], NetworkConfig],
         ensure: Callable[[NetworkConfig], Awaitable[None]],
     ) -> None:
-        """Keep the network as it is wanted; runs forever.
+        """Keep the network in its desired state; runs forever.
 
         Args:
-            source: Knows the peers.
-            wanted_by: Returns what the network should be, with the node's present configuration.
-            ensure: Makes it so. After a `DrayError` it is called again.
+            source: Provides the peers.
+            wanted_by: Computes the desired network from a view and the node's configuration.
+            ensure: Applies it; retried after a `DrayError`.
         """
-        made = None
+        applied = None
         while True:
             self._is_reconfigured.clear()  # before it is read: what comes meanwhile counts
             view = source.view()
             wanted = wanted_by(view)
-            if wanted != made:
+            if wanted != applied:
                 try:
                     await ensure(wanted)
                 except DrayError as error:
                     self._log.warning("network is not ready", error=str(error))
-                    made = None  # a part of it may be there
+                    applied = None  # it may be partly applied
                     await self._clock.sleep(RETRY_S)
                     continue
-                made = wanted
+                applied = wanted
             await self._clock.sleep(LOOK_PAUSE_S)
             await first_of(source.wait_view(view.sequence), self._is_reconfigured.wait())

@@ -1,7 +1,7 @@
-"""Lets this machine into its cluster again once that has certificates.
+"""Rejoins this node to its cluster after the cluster has switched to mTLS certificates.
 
-`dray join` does it, which starts this daemon anew. So it runs beside the daemon: as a unit of its
-own where systemd is, since the end of a unit ends everything in it.
+It runs `dray join`, which restarts this daemon. So the command runs outside the daemon: under
+systemd as its own unit, because stopping a unit kills everything in it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _SYSTEMD: Final = Path("/run/systemd/system")
 
 
 def command(message: Rejoin, token: Path, *, has_systemd: bool) -> tuple[str, ...]:
-    """Return what lets the machine in; the token is read from a file, never from a command line."""
+    """Return the join command; it reads the token from a file, never from an argument."""
     join = (sys.executable, "-P", "-m", "dray.cli", "join", str(message.scheduler), "--token", "-")
     join += ("--wait", WAIT, *(("--manager",) if message.is_manager else ()))
     if not has_systemd:
@@ -37,9 +37,9 @@ def command(message: Rejoin, token: Path, *, has_systemd: bool) -> tuple[str, ..
 
 
 async def rejoin(message: Rejoin, *, run_dir: Path, log: Logger) -> None:
-    """Begin to join; what comes of it is in the log."""
+    """Start the join, and log whether that worked."""
     try:
-        await asyncio.to_thread(_begin, message, run_dir / "join.token")
+        await asyncio.to_thread(_start_join, message, run_dir / "join.token")
     except (OSError, subprocess.SubprocessError, DrayError) as error:
         log.error("this machine cannot join its cluster again", error=str(error))
     else:
@@ -48,7 +48,7 @@ async def rejoin(message: Rejoin, *, run_dir: Path, log: Logger) -> None:
         )
 
 
-def _begin(message: Rejoin, token: Path) -> None:
+def _start_join(message: Rejoin, token: Path) -> None:
     has_systemd = _SYSTEMD.is_dir() and shutil.which("systemd-run") is not None
     argv = command(message, token, has_systemd=has_systemd)
     token.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -57,7 +57,7 @@ def _begin(message: Rejoin, token: Path) -> None:
         if has_systemd:
             subprocess.run(argv, stdin=subprocess.DEVNULL, timeout=START_LIMIT_S, check=True)
         else:
-            with token.open("rb") as given:
-                subprocess.Popen(argv, stdin=given, start_new_session=True)
+            with token.open("rb") as token_file:
+                subprocess.Popen(argv, stdin=token_file, start_new_session=True)
     finally:
         token.unlink()

@@ -1,6 +1,6 @@
-"""Puts the node daemon together and runs its loops.
+"""Assembles the node daemon's components and runs their loops under a supervisor.
 
-    disk ─▶ identity, life ─▶ (a new node joins) ─▶ clone check ─▶ parts ─▶ supervised loops
+    disk ─▶ identity, boot number ─▶ (a new node joins) ─▶ clone check ─▶ components ─▶ loops
 
 The supervisor restarts a loop that fails; no other loop depends on the state that is lost then.
 """
@@ -92,13 +92,13 @@ __all__ = ["Server"]
 
 BRIDGE_PORTS = Path("/sys/class/net", BRIDGE, "brif")  # has an entry for each container
 FAULTS_EVERY_S = 1.0
-ETCD_PORTS = (2379, 2380, STORE_PORT, PEER_PORT)  # its own, and those that `dray init` gives it
+ETCD_PORTS = (2379, 2380, STORE_PORT, PEER_PORT)  # etcd's defaults and managed etcd's
 PEERS_KEPT_S = 60.0  # how long stored peers count after a start, and until gossip knows any
 CLIENTS_DEBOUNCE_S = 0.01
 
 
 @dataclass(frozen=True, slots=True)
-class _Base:
+class _BaseParts:
     """The parts that exist before the node has joined a cluster."""
 
     disk: Disk
@@ -126,7 +126,7 @@ class Server:
         return STOP_GRACE_S + self._settings.drain_on_stop_s
 
     async def run(self) -> None:
-        """Run until cancelled; containers keep running, unless the machine itself goes down.
+        """Run until cancelled; containers keep running, unless the host shuts down.
 
         Raises:
             DrayError: It cannot go on; the message says what to do.
@@ -140,7 +140,7 @@ class Server:
         certificate = await asyncio.to_thread(Certificate, files) if files is not None else None
         socket_path = Path(settings.docker_host.removeprefix("unix://"))
         runtime = DockerRuntime(socket_path, own_login=read_own_login)
-        base = _Base(
+        base = _BaseParts(
             disk,
             runtime,
             Faults(clock, self._log),
@@ -161,25 +161,25 @@ class Server:
             await runtime.close()
             await asyncio.to_thread(disk.close)
 
-    async def _join(self, base: _Base, identity: Identity) -> tuple[Identity, NodeConfig]:
+    async def _join(self, base: _BaseParts, identity: Identity) -> tuple[Identity, NodeConfig]:
         """Register the node with the leader; return its identity and configuration."""
         self._log.info("joining a cluster", node=self._settings.name, node_id=identity.node_id)
-        machine = _machine(self._settings, base, dict, dict)
-        await machine.look_at_engine()
-        await machine.glance_at_gpus()
-        await machine.measure()
+        monitor = _machine(self._settings, base, dict, dict)
+        await monitor.look_at_engine()
+        await monitor.glance_at_gpus()
+        await monitor.measure()
         discovery = NoDiscovery()
         agent = _agent(self._settings, base, identity, PlainNetwork(), discovery, _NoContents())
         parts = SessionParts(
             base.disk,
             agent,
             discovery,
-            Reports(agent, discovery, base.runtime, machine, base.faults, base.clock),
+            Reports(agent, discovery, base.runtime, monitor, base.faults, base.clock),
             base.faults,
             base.clock,
             base.rng,
             base.log,
-            lambda life: _info(self._settings, identity, life, machine),
+            lambda life: _make_node_info(self._settings, identity, life, monitor),
             _ignore,
             lambda message, connection: None,
             _ignore,
@@ -191,7 +191,7 @@ class Server:
         return session.identity, session.config
 
 
-async def _clone_check(settings: NodeSettings, base: _Base, config: NodeConfig) -> CloneCheck:
+async def _clone_check(settings: NodeSettings, base: _BaseParts, config: NodeConfig) -> CloneCheck:
     """Return the check of whether this host is a copy of another one."""
     boot_id = await asyncio.to_thread(base.disk.boot_id)
     certificate, record = base.session.certificate, config.record
@@ -213,7 +213,7 @@ async def _clone_check(settings: NodeSettings, base: _Base, config: NodeConfig) 
 
 
 async def _ignore(_: object) -> None:
-    """Do nothing with what the leader says: the daemon is only joining."""
+    """Ignore a message from the leader while the daemon is only joining."""
 
 
 class _NoContents:
@@ -228,7 +228,7 @@ class _Node:
     """The parts of a node that has joined a cluster, and their loops."""
 
     def __init__(
-        self, settings: NodeSettings, base: _Base, identity: Identity, config: NodeConfig
+        self, settings: NodeSettings, base: _BaseParts, identity: Identity, config: NodeConfig
     ) -> None:
         assert identity.cluster_id is not None
         self._settings = settings
@@ -322,8 +322,8 @@ class _Node:
             base.clock,
             base.rng,
             base.log,
-            lambda life: _info(self._settings, self._identity, life, self._machine),
-            self._configured,
+            lambda life: _make_node_info(self._settings, self._identity, life, self._machine),
+            self._on_config,
             self._relays.open,
             partial(rejoin, run_dir=self._settings.run_dir, log=base.log),
             self._proxy.take,
@@ -334,8 +334,8 @@ class _Node:
         def resolver() -> str:
             return str(_dns_address(self._config.record.subnet))
 
-        folders, base = (self._settings.run_dir, self._settings.data_dir), self._base
-        return Proxy(*folders, resolver, base.clock, base.log)
+        directories, base = (self._settings.run_dir, self._settings.data_dir), self._base
+        return Proxy(*directories, resolver, base.clock, base.log)
 
     def _make_renewal(self) -> Renewal | None:
         base = self._base
@@ -398,11 +398,11 @@ class _Node:
         if self._renewal is not None:
             add("certificate", self._renewal.run)
         add("machine", self._machine.run)
-        add("network", self._keep_network)
+        add("network", self._reconcile_network)
         add("network-repair", self._network.keep)
         add("balance", lambda: self._network.follow(self._gossip))
         add("dns", self._dns.run)
-        add("clients", self._follow_clients)
+        add("clients", self._sync_dns_clients)
         add("ingress", self._proxy.run)
         add("requests", self._requests.run)
         add("faults", self._collect_faults)
@@ -414,7 +414,7 @@ class _Node:
         except asyncio.CancelledError:
             await self._drain()
             if (stop := await machine_stop()) is not None:
-                await self._end_containers(stop)
+                await self._stop_containers(stop)
             raise
         finally:
             running.cancel()
@@ -425,17 +425,17 @@ class _Node:
             await self._network.close()
 
     async def _run_gossip(self) -> None:
-        """Announce this life together with its endpoints: it voids those of the previous one."""
+        """Start gossip once endpoints are published: a new boot number voids the old ones."""
         await first_of(
             self._agent.has_published.wait(), self._base.clock.sleep(ADOPTION_WAIT_S + 1)
         )
         await self._gossip.run()
 
     async def _stop_if_copy(self) -> None:
-        """Stop all tasks and the daemon if this host, started in its absence, meets its original.
+        """Stop all tasks and the daemon if this host turns out to be a clone of a running node.
 
         Raises:
-            FailedPrecondition: It is a copy; the next start of the daemon stays idle.
+            FailedPrecondition: It is a clone; the next start of the daemon stays idle.
         """
         base, original = self._base, ""
         while not original:
@@ -456,8 +456,8 @@ class _Node:
             await self._session.leave(drain_s)
             await self._gossip.leave()
 
-    async def _end_containers(self, stop: MachineStop) -> None:
-        """Stop all containers gracefully; they start again with the machine."""
+    async def _stop_containers(self, stop: MachineStop) -> None:
+        """Stop all containers gracefully; they start again after the host boots."""
         self._base.log.info("the machine goes down: stopping its containers", reason=stop.name)
         self.is_ending_containers = True
         try:
@@ -468,7 +468,7 @@ class _Node:
         if stop is MachineStop.RESTART:
             await self._session.announce_reboot()
 
-    async def _configured(self, config: NodeConfig) -> None:
+    async def _on_config(self, config: NodeConfig) -> None:
         """Apply a new configuration from the leader."""
         self._apply(config)
 
@@ -483,8 +483,8 @@ class _Node:
             self._gossip.remove(config.removed_nodes)
         self._network_keeper.reconfigured()
 
-    async def _keep_network(self) -> None:
-        """Keep the machine's network in line with the node's configuration and gossip."""
+    async def _reconcile_network(self) -> None:
+        """Keep the host's network in sync with the node's configuration and gossip."""
         disk, clock = self._base.disk, self._base.clock
         last = await asyncio.to_thread(disk.read_network)
         before = last.peers if last is not None else ()
@@ -503,21 +503,23 @@ class _Node:
 
         await self._network_keeper.run(self._gossip, wanted_by, ensure)
 
-    async def _follow_clients(self) -> None:
+    async def _sync_dns_clients(self) -> None:
         """Tell the name server the tasks' addresses, before their first query."""
         number = -1
-        told: tuple[AssignedTasks | None, Mapping[TaskId, str]] = (None, {})
+        sent: tuple[AssignedTasks | None, Mapping[TaskId, str]] = (None, {})
         while True:
             number = await self._agent.tasks.changed.wait(number)
             assigned, states = self._agent.assigned, self._agent.tasks.states
-            asking = {each.task_id: each.address for each in states.values() if not each.is_ended}
-            if assigned is not None and (assigned is not told[0] or asking != told[1]):
+            addresses = {
+                state.task_id: state.address for state in states.values() if not state.is_ended
+            }
+            if assigned is not None and (assigned is not sent[0] or addresses != sent[1]):
                 self._dns.set_clients(askers(assigned, states.values()))
-                told = (assigned, asking)
+                sent = (assigned, addresses)
             await self._base.clock.sleep(CLIENTS_DEBOUNCE_S)
 
     async def _follow_engine(self) -> None:
-        """Tell the leader when the engine is another one."""
+        """Report changes of the Docker Engine to the leader."""
         await tell_engine(lambda: self._machine.engine, self._session.reconnect, self._base.clock)
 
     async def _collect_faults(self) -> None:
@@ -536,7 +538,7 @@ class _Node:
 
 def _agent(
     settings: NodeSettings,
-    base: _Base,
+    base: _BaseParts,
     identity: Identity,
     network: NodeNetwork,
     discovery: Discovery,
@@ -569,7 +571,7 @@ def _agent(
 
 def _machine(
     settings: NodeSettings,
-    base: _Base,
+    base: _BaseParts,
     containers: Callable[[], Mapping[TaskId, str]],
     states: Callable[[], Mapping[TaskId, TaskState]],
 ) -> MachineMonitor:
@@ -587,30 +589,30 @@ def _machine(
 
 
 def _closed_ports(settings: NodeSettings) -> tuple[int, ...]:
-    """Return the control plane's ports that containers may not reach.
+    """Return the control plane ports that containers may not reach.
 
-    The API's are closed only without certificates; whether etcd has any the node does not know.
+    The API ports are closed only without TLS. The node does not know whether etcd uses TLS.
     """
     api = {address.port for address in settings.scheduler} if settings.insecure else set()
     return tuple(sorted({*ETCD_PORTS, *api}))
 
 
-def _info(
-    settings: NodeSettings, identity: Identity, life: int, machine: MachineMonitor
+def _make_node_info(
+    settings: NodeSettings, identity: Identity, life: int, monitor: MachineMonitor
 ) -> NodeInfo:
-    engine = machine.engine
+    engine = monitor.engine
     platform = Platform(engine.os, engine.architecture) if engine is not None else Platform()
     return NodeInfo(
         identity.node_id,
         settings.name,
         life,
-        machine.boot_id,
+        monitor.boot_id,
         __version__,
         settings.advertise,
         settings.gossip_port,
         platform,
         "" if engine is None else engine.version,
-        machine.capacity(),
+        monitor.capacity(),
         settings.labels,
         engine_labels=() if engine is None else engine.labels,
     )

@@ -1,4 +1,4 @@
-"""The settings of the node daemon."""
+"""Defines the node daemon's settings, which come from flags, the environment or a file."""
 
 from __future__ import annotations
 

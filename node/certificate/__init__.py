@@ -1,1 +1,1 @@
-"""The certificate that the node shows to schedulers: read again, renewed, and judged."""
+"""Loads, renews and diagnoses the node's mTLS client certificate."""

@@ -1,4 +1,4 @@
-"""Asks schedulers for a new certificate, and looks how they take the present one."""
+"""Requests a new node certificate from a scheduler, and probes the scheduler's TLS handshake."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from dray.tls import Tls, TlsFiles
 
 __all__ = ["Contact", "SchedulerContact", "try_schedulers"]
 
-_CALL_S: Final = 15.0
-_ATTEMPT_S: Final = 5.0
-_ANSWER_S: Final = 3.0
-_TRIED_MAX: Final = 5  # schedulers at one look
+_CALL_TIMEOUT_S: Final = 15.0
+_ATTEMPT_TIMEOUT_S: Final = 5.0
+_PROBE_TIMEOUT_S: Final = 3.0
+_TRIED_MAX: Final = 5  # schedulers per probe
 _IGNORE_DATES: Final = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL
 
 
 class Contact(Protocol):
-    """What the node asks of any scheduler about its certificate."""
+    """The scheduler calls that certificate renewal needs."""
 
     async def renewed(self, tls: Tls) -> Tls:
-        """Return a new certificate for a new key, and the authorities to trust from now on.
+        """Return a new certificate for a new key, and the CAs to trust from now on.
 
         Raises:
             DrayError: No scheduler gives one.
@@ -36,7 +36,7 @@ class Contact(Protocol):
         ...
 
     async def shown(self) -> Shown | None:
-        """Return how a scheduler takes the node's certificate; None: none answers."""
+        """Probe a scheduler's TLS handshake; return None if no scheduler responds."""
         ...
 
 
@@ -46,18 +46,18 @@ class SchedulerContact:
     def __init__(
         self, files: TlsFiles, schedulers: Callable[[], tuple[HostPort, ...]], rng: random.Random
     ) -> None:
-        """Show what is in `files` to those that `schedulers` returns."""
+        """Present the certificate in `files` to the addresses that `schedulers` returns."""
         self._files = files
         self._schedulers = schedulers
         self._rng = rng
 
     async def renewed(self, tls: Tls) -> Tls:
-        """Ask for a certificate; the key never leaves this machine."""
+        """Request a certificate; the private key never leaves this host."""
         # Needed once in weeks, and not small.
         from dray.access.authority import certificate_request, is_issued_for, key_pem, new_key
         from dray.client import Client, ClientLimits
 
-        limits = ClientLimits(call_s=_CALL_S, attempt_s=_ATTEMPT_S)
+        limits = ClientLimits(call_s=_CALL_TIMEOUT_S, attempt_s=_ATTEMPT_TIMEOUT_S)
         key = new_key()
         async with Client(self._schedulers(), tls=tls, limits=limits, rng=self._rng) as client:
             reply = await client.renew_certificate(certificate_request(key))
@@ -71,18 +71,18 @@ class SchedulerContact:
 
 
 def try_schedulers(addresses: tuple[HostPort, ...], files: TlsFiles) -> Shown | None:
-    """Return how the first scheduler that answers takes a certificate. Blocks."""
+    """Return the TLS probe result of the first scheduler that responds. Blocks."""
     for address in addresses[:_TRIED_MAX]:
-        shown = _try(address, files)
-        if shown is not None:
-            return shown
+        result = _probe_handshake(address, files)
+        if result is not None:
+            return result
     return None
 
 
-def _try(address: HostPort, files: TlsFiles) -> Shown | None:
-    """Connect as the node does, but without a look at the dates of the scheduler's certificate.
+def _probe_handshake(address: HostPort, files: TlsFiles) -> Shown | None:
+    """Connect as the node does, but ignore the validity dates of the scheduler's certificate.
 
-    gRPC would only say that the connection was closed.
+    gRPC would only report that the connection was closed.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -92,20 +92,22 @@ def _try(address: HostPort, files: TlsFiles) -> Shown | None:
         context.load_verify_locations(files.ca)
         context.load_cert_chain(files.cert, files.key)
         with (
-            socket.create_connection((address.host, address.port), timeout=_ANSWER_S) as plain,
+            socket.create_connection(
+                (address.host, address.port), timeout=_PROBE_TIMEOUT_S
+            ) as plain,
             context.wrap_socket(plain) as connection,
         ):
-            theirs = connection.getpeercert(binary_form=True)
-            assert theirs is not None, "a server without a certificate"
-            life = life_of(ssl.DER_cert_to_PEM_cert(theirs).encode())
-            return Shown(address, life, is_accepted=_is_open(connection))
+            server_certificate = connection.getpeercert(binary_form=True)
+            assert server_certificate is not None, "a server without a certificate"
+            validity = life_of(ssl.DER_cert_to_PEM_cert(server_certificate).encode())
+            return Shown(address, validity, is_accepted=_is_accepted(connection))
     except ssl.SSLCertVerificationError:
         return Shown(address, None)
-    except OSError:  # errors of TLS are such, too
+    except OSError:  # includes TLS errors
         return None
 
 
-def _is_open(connection: ssl.SSLSocket) -> bool:
+def _is_accepted(connection: ssl.SSLSocket) -> bool:
     """Return whether the server begins to speak HTTP/2: else it has refused the certificate."""
     try:
         return bool(connection.recv(1))

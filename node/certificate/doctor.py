@@ -1,4 +1,4 @@
-"""Looks at the node's certificate for `dray node doctor`, without the daemon."""
+"""Checks the node's certificate for `dray node doctor`, without needing the daemon."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["certificate_problems"]
 def certificate_problems(
     files: TlsFiles | None, schedulers: tuple[HostPort, ...], now_unix_s: float
 ) -> tuple[tuple[str, str], ...]:
-    """Return what is wrong with the node's certificate, or with the clock, and its repair. Blocks.
+    """Return (problem, fix) pairs for the node's certificate and clock. Blocks.
 
     Args:
         files: The certificate; None: the node has none.
@@ -29,13 +29,13 @@ def certificate_problems(
         tls = files.read()
     except FailedPrecondition as error:
         return ((error.message, "put the file back, or join again: `dray join ADDRESS --token …`"),)
-    life, is_issued = life_of(tls.cert), bool(tls.server_name)
-    shown = try_schedulers(schedulers, files)
-    refusal = refusal_of(life, shown, now_unix_s, is_issued=is_issued)
+    validity, is_issued = life_of(tls.cert), bool(tls.server_name)
+    handshake = try_schedulers(schedulers, files)
+    refusal = refusal_of(validity, handshake, now_unix_s, is_issued=is_issued)
     if refusal is not None:
         return ((refusal.problem, refusal.repair),)
-    if is_ending(life, now_unix_s):
+    if is_ending(validity, now_unix_s):
         why = "the log says why it was not renewed: journalctl -u dray-node"
         repair = why if is_issued else "replace it in time; the daemon loads the new one by itself"
-        return ((f"this machine's certificate expires on {date(life.ends_unix_s)}", repair),)
+        return ((f"this machine's certificate expires on {date(validity.ends_unix_s)}", repair),)
     return ()

@@ -1,4 +1,4 @@
-"""Gives each new connection the certificate that the node's files hold at that moment."""
+"""Loads the node's certificate files, reloads them when they change, and replaces them."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ class Certificate:
         self.files = files
         self._previous = files.key.with_name("previous.pem")  # certificate and key
         self.problem = ""
-        """Why the files cannot be used, so that what they held before counts; empty: they can."""
+        """Why the files are unusable, so that the last good certificate is used; or empty."""
         self._lock = threading.Lock()
-        self._stamp = self._looked()
+        self._stamp = self._fingerprint_files()
         self._tls = files.read()
 
     async def current(self) -> Tls:
-        """Return what a new connection shows, without blocking the event loop."""
+        """Return the certificate for a new connection, without blocking the event loop."""
         return await asyncio.to_thread(self.read)
 
     def read(self) -> Tls:
-        """Return what the files hold, or what they held before they broke. Blocks on the disk."""
+        """Return the certificate in the files, or the last good one. Blocks on the disk."""
         with self._lock:
-            stamp = self._looked()
+            stamp = self._fingerprint_files()
             if stamp != self._stamp:
                 self._stamp = stamp
                 try:
@@ -77,13 +77,13 @@ class Certificate:
         self.replace(previous)
         return True
 
-    def _looked(self) -> tuple[tuple[int, int, int], ...]:
-        """Return what changes with the files: read before them, so that no change is missed."""
-        found = []
+    def _fingerprint_files(self) -> tuple[tuple[int, int, int], ...]:
+        """Return a fingerprint of the files; take it before reading, to miss no change."""
+        stamps = []
         for path in (self.files.cert, self.files.key, self.files.ca):
             try:
                 status = path.stat()
-                found.append((status.st_ino, status.st_mtime_ns, status.st_size))
+                stamps.append((status.st_ino, status.st_mtime_ns, status.st_size))
             except OSError:
-                found.append((0, 0, 0))
-        return tuple(found)
+                stamps.append((0, 0, 0))
+        return tuple(stamps)

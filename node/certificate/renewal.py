@@ -1,9 +1,9 @@
-"""Keeps the node's certificate good: renews it, and says what is wrong with it.
+"""Renews the node's certificate before it expires, and reports problems with it as faults.
 
-The certificate of a cluster that issues its own is renewed when a third of its life is left, by a
-call of the node's own to any scheduler, or within minutes of a change of the cluster's authorities.
-Connections that are open go on with the old one. If the clocks were wrong during a renewal, the
-previous certificate is used again after their correction.
+A certificate from the cluster's own CA is renewed through any scheduler when a third of its
+validity is left, or within minutes of a CA rotation. Open connections keep using the old one. If
+the clocks were wrong during a renewal, the previous certificate is restored after they are
+corrected.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ __all__ = ["Renewal"]
 
 
 class Renewal:
-    """The loop that looks after the node's certificate."""
+    """The loop that renews and monitors the node's certificate."""
 
     def __init__(
         self,
@@ -52,19 +52,20 @@ class Renewal:
         rng: random.Random,
         log: Logger,
     ) -> None:
-        """Look after a certificate.
+        """Set up the loop.
 
         Args:
-            certificate: The node's.
-            contact: Asks schedulers.
-            is_connected: Returns whether there is a stream to the leader: then TLS works.
-            authorities: Returns the ids of the authorities that the cluster trusts, the one that
-                signs first; empty: not known.
-            reconnect: Opens the stream to the leader again, with the new certificate.
-            faults: Told what is wrong.
+            certificate: The node's certificate.
+            contact: Calls the schedulers.
+            is_connected: Returns whether there is a stream to the leader, which proves that TLS
+                works.
+            authorities: Returns the ids of the cluster's trusted CAs, the signing one first; empty
+                if unknown.
+            reconnect: Reopens the stream to the leader, with the new certificate.
+            faults: Receives the problems.
             clock: Its wall clock is compared with the certificate's dates.
-            rng: Spreads the renewals of many nodes.
-            log: Gets a line for each renewal, and for each failure.
+            rng: Jitters the renewals of many nodes.
+            log: Gets a line for each renewal and each failure.
         """
         self._certificate = certificate
         self._contact = contact
@@ -75,42 +76,42 @@ class Renewal:
         self._clock = clock
         self._rng = rng
         self._log = log
-        self._life: Life | None = None
+        self._validity: Life | None = None
         self._renew_unix_s = 0.0
-        self._chance = 0.0  # drawn for each certificate
+        self._jitter = 0.0  # drawn for each certificate
         self._failures = 0
-        self._again_at_s = 0.0  # monotonic
+        self._retry_at_s = 0.0  # monotonic
         self._error = ""
 
     async def run(self) -> None:
-        """Look after the certificate until cancelled."""
+        """Renew and monitor the certificate until cancelled."""
         has_renewed = False
         while True:
             tls = await self._certificate.current()
-            life = life_of(tls.cert)
-            if tls.server_name and await self._fall_back(life):
+            validity = life_of(tls.cert)
+            if tls.server_name and await self._fall_back(validity):
                 continue
-            if has_renewed or life != self._life:
-                self._life, self._failures, self._error = life, 0, ""
-                self._chance = self._rng.random()
-                self._renew_unix_s = renew_unix_s(life, self._chance)
+            if has_renewed or validity != self._validity:
+                self._validity, self._failures, self._error = validity, 0, ""
+                self._jitter = self._rng.random()
+                self._renew_unix_s = renew_unix_s(validity, self._jitter)
                 # If the clock is ahead of the issuer's, every new certificate is due at once.
                 is_futile = has_renewed and self._clock.unix_s() >= self._renew_unix_s
-                pause_s = pauses_s(life)[1] if is_futile else 0.0
-                self._again_at_s = self._clock.monotonic_s() + pause_s
+                pause_s = pauses_s(validity)[1] if is_futile else 0.0
+                self._retry_at_s = self._clock.monotonic_s() + pause_s
             if self._is_outdated(tls):  # at every poll, since the clock may have been set back
-                soon_unix_s = renew_soon_unix_s(life, self._clock.unix_s(), self._chance)
+                soon_unix_s = renew_soon_unix_s(validity, self._clock.unix_s(), self._jitter)
                 self._renew_unix_s = min(self._renew_unix_s, soon_unix_s)
-            has_renewed = self._is_due(tls) and await self._renew(tls, life)
+            has_renewed = self._is_due(tls) and await self._renew(tls, validity)
             if has_renewed:
                 continue
-            self._faults.tell("certificate", await self._wrong(tls, life))
-            await self._clock.sleep(look_every_s(life))
+            self._faults.tell("certificate", await self._find_faults(tls, validity))
+            await self._clock.sleep(look_every_s(validity))
 
-    async def _fall_back(self, life: Life) -> bool:
+    async def _fall_back(self, validity: Life) -> bool:
         """Use the previous certificate if only that one is valid now; return whether it is."""
         now_unix_s = self._clock.unix_s()
-        if life.covers(now_unix_s):
+        if validity.covers(now_unix_s):
             return False
         try:
             has_swapped = await asyncio.to_thread(self._certificate.fall_back, now_unix_s)
@@ -122,18 +123,18 @@ class Renewal:
         return has_swapped
 
     def _is_due(self, tls: Tls) -> bool:
-        """Return whether to ask for a new one; the operator's own authority is never asked."""
+        """Return whether to renew now; certificates from an external CA are never renewed."""
         is_old = self._clock.unix_s() >= self._renew_unix_s
-        return bool(tls.server_name) and is_old and self._clock.monotonic_s() >= self._again_at_s
+        return bool(tls.server_name) and is_old and self._clock.monotonic_s() >= self._retry_at_s
 
     def _is_outdated(self, tls: Tls) -> bool:
-        """Return whether the cluster's authorities have changed since the certificate was made."""
-        told = self._authorities()
-        if not told or not tls.server_name:
+        """Return whether the cluster's CAs have changed since the certificate was issued."""
+        ca_ids = self._authorities()
+        if not ca_ids or not tls.server_name:
             return False
-        return signer_id(tls.cert) != told[0] or set(authority_ids(tls.ca)) != set(told)
+        return signer_id(tls.cert) != ca_ids[0] or set(authority_ids(tls.ca)) != set(ca_ids)
 
-    async def _renew(self, tls: Tls, life: Life) -> bool:
+    async def _renew(self, tls: Tls, validity: Life) -> bool:
         """Replace the certificate; return False if that failed, and is to be tried later."""
         try:
             renewed = await self._contact.renewed(tls)
@@ -141,32 +142,32 @@ class Renewal:
         except DrayError as error:
             self._failures += 1
             self._error = str(error)
-            wait_s = Backoff(*pauses_s(life)).delay_s(self._failures, self._rng)
-            self._again_at_s = self._clock.monotonic_s() + wait_s
-            until = date(life.ends_unix_s)
+            wait_s = Backoff(*pauses_s(validity)).delay_s(self._failures, self._rng)
+            self._retry_at_s = self._clock.monotonic_s() + wait_s
+            until = date(validity.ends_unix_s)
             self._log.warning("certificate not renewed", error=self._error, until=until)
             return False
         self._log.info("certificate renewed", until=date(life_of(renewed.cert).ends_unix_s))
         if signer_id(renewed.cert) != signer_id(tls.cert):
-            await self._reconnect()  # the leader counts who still shows the old one
+            await self._reconnect()  # the leader counts nodes still on the old CA
         return True
 
-    async def _wrong(self, tls: Tls, life: Life) -> dict[FaultKind, str]:
-        """Return what is wrong with the certificate, or with the clock that it is judged by."""
-        found = {}
+    async def _find_faults(self, tls: Tls, life: Life) -> dict[FaultKind, str]:
+        """Return the faults of the certificate, or of the clock that it is checked against."""
+        faults = {}
         now_unix_s = self._clock.unix_s()
         if self._certificate.problem:
-            found[FaultKind.CERTIFICATE] = self._certificate.problem
+            faults[FaultKind.CERTIFICATE] = self._certificate.problem
         elif is_ending(life, now_unix_s) and now_unix_s < life.ends_unix_s:
             left = days(life.ends_unix_s - now_unix_s)
             why = f", and could not be renewed: {self._error}" if self._error else ""
             text = f"this machine's certificate expires in {left}, on {date(life.ends_unix_s)}{why}"
-            found[FaultKind.CERTIFICATE] = text
+            faults[FaultKind.CERTIFICATE] = text
         if self._is_connected():
-            return found
+            return faults
         is_issued = bool(tls.server_name)
         refusal = refusal_of(life, await self._contact.shown(), now_unix_s, is_issued=is_issued)
         if refusal is not None:
             kind = FaultKind.CLOCK_OFF if refusal.is_clock else FaultKind.CERTIFICATE
-            found[kind] = f"{refusal.problem}; {refusal.repair}"
-        return found
+            faults[kind] = f"{refusal.problem}; {refusal.repair}"
+        return faults

@@ -1,1 +1,1 @@
-"""Rules that several parts of the node share. Pure."""
+"""Pure logic that several parts of the node share: endpoint selection, volumes and ICMP."""

@@ -30,11 +30,11 @@ def echo_request(identifier: int, sequence: int, size: int = SMALLEST) -> bytes:
 
 
 def echo_reply(packet: bytes, identifier: int) -> tuple[str, int]:
-    """Return who answered our request, and its sequence number; empty: it is another packet."""
+    """Return (source, sequence) of a reply to our request; the source is empty otherwise."""
     length = (packet[0] & 0x0F) * 4 if packet else 0
     if length < _IP_BYTES or len(packet) < length + _HEADER.size:
         return "", 0
-    kind, _, _, said, sequence = _HEADER.unpack_from(packet, length)
-    if kind != _REPLY or said != identifier:
+    kind, _, _, reply_id, sequence = _HEADER.unpack_from(packet, length)
+    if kind != _REPLY or reply_id != identifier:
         return "", 0
     return "{}.{}.{}.{}".format(*packet[12:16]), sequence

@@ -1,4 +1,4 @@
-"""Selects the endpoints of a service that get traffic. Pure.
+"""Selects the endpoints of a service that get traffic, by health and node state.
 
 The same rule holds for DNS answers, VIPs and published ports. Every endpoint has a *standing*; only
 those with the best standing present are used, so there is an answer as long as anything runs:
@@ -39,12 +39,12 @@ __all__ = [
     "weighted",
 ]
 
-WEIGHTED_MAX: Final = 1_000  # places in a list by shares
+WEIGHTED_MAX: Final = 1_000  # entries in a weighted list
 NO_TRAFFIC: Final = "its revision gets no traffic"
-ERROR_MAX: Final = 0.05  # of a share: 4.75 % will do for 5 %
+ERROR_MAX: Final = 0.05  # relative error of a share: 4.75 % is good enough for 5 %
 
 
-_Place: TypeAlias = tuple[SlotKey, bool]
+_ReplicaKey: TypeAlias = tuple[SlotKey, bool]
 
 
 class Standing(enum.IntEnum):
@@ -124,18 +124,18 @@ def select(views: Iterable[EndpointView], networks: Set[str] | None = None) -> S
         networks: Full names of the client's Compose networks: only endpoints on one of them count.
             None: all count.
     """
-    judged = [(view, *_seen_from(view, networks)) for view in views]
+    judged = [(view, *_standing_for_client(view, networks)) for view in views]
     best = min((level for _, level, _ in judged), default=Standing.GONE)
     fit = [view.endpoint for view, level, _ in judged if level is best]
     shares = [endpoint.share for endpoint in fit if endpoint.share is not None]
     has_all = bool(shares) and min(shares) >= 100
     # Usually each slot has one task, and nothing has to be compared.
     is_each_alone = not shares and len({endpoint.slot.slot for endpoint in fit}) == len(fit)
-    newest = None if is_each_alone else _newest(fit)
+    newest = None if is_each_alone else _newest_by_replica(fit)
     verdicts = tuple(
         Judgement(view, False, NO_TRAFFIC)
         if has_all and level is best and view.endpoint.share is None
-        else _verdict(view, level, reason, best, newest)
+        else _judge_endpoint(view, level, reason, best, newest)
         for view, level, reason in judged
     )
     return Selection(
@@ -154,16 +154,18 @@ def weighted(used: Sequence[EndpointView]) -> tuple[EndpointView, ...]:
     old = [view for view in used if view.endpoint.share is None]
     if not new or not old:
         return tuple(used)
-    of_new, of_old = _lengths(len(new), len(old), min(each.endpoint.share or 0 for each in new))
-    return (*islice(cycle(old), of_old), *islice(cycle(new), of_new))
+    new_count, old_count = _weighted_counts(
+        len(new), len(old), min(view.endpoint.share or 0 for view in new)
+    )
+    return (*islice(cycle(old), old_count), *islice(cycle(new), new_count))
 
 
 @functools.lru_cache(maxsize=1_024)
-def _lengths(new: int, old: int, percent: int) -> tuple[int, int]:
-    """Return how many places new and old endpoints get: in the shortest list that is good.
+def _weighted_counts(new: int, old: int, percent: int) -> tuple[int, int]:
+    """Return the entry counts of new and old endpoints in the shortest accurate list.
 
-    In it each endpoint of a revision has as many as the others. Where no such list is short enough,
-    some have one less.
+    All endpoints of a revision appear equally often. If no such list is short enough, some appear
+    once less.
     """
     if percent <= 0 or percent >= 100:
         return (0, old) if percent <= 0 else (new, 0)
@@ -187,8 +189,10 @@ def has_ready(views: Iterable[EndpointView]) -> bool:
 
 def only_adds(before: Iterable[Endpoint], after: Iterable[Endpoint]) -> bool:
     """Return whether all endpoints that were ready before are unchanged."""
-    there = {endpoint.task_id: endpoint for endpoint in after}
-    return all(there.get(each.task_id) == each for each in before if is_ready(each))
+    by_task = {endpoint.task_id: endpoint for endpoint in after}
+    return all(
+        by_task.get(previous.task_id) == previous for previous in before if is_ready(previous)
+    )
 
 
 def is_ready(endpoint: Endpoint) -> bool:
@@ -196,22 +200,22 @@ def is_ready(endpoint: Endpoint) -> bool:
     return not endpoint.draining and endpoint.health in (Health.NONE, Health.HEALTHY)
 
 
-def _seen_from(view: EndpointView, networks: Set[str] | None) -> tuple[Standing, str]:
+def _standing_for_client(view: EndpointView, networks: Set[str] | None) -> tuple[Standing, str]:
     if networks is not None and networks.isdisjoint(view.endpoint.networks):
         return Standing.GONE, "another network"
     return standing(view)
 
 
-def _place(endpoint: Endpoint) -> _Place:
-    """Return what only one endpoint is used of: a slot, with a share or without."""
+def _replica_key(endpoint: Endpoint) -> _ReplicaKey:
+    """Return the key of which only one endpoint is used: (slot, is canary)."""
     return (endpoint.slot, endpoint.share is not None)
 
 
-def _newest(endpoints: Iterable[Endpoint]) -> dict[_Place, tuple[Epoch, TaskId]]:
+def _newest_by_replica(endpoints: Iterable[Endpoint]) -> dict[_ReplicaKey, tuple[Epoch, TaskId]]:
     """Return (epoch, task id) of the newest task of each slot, with a share and without."""
-    newest: dict[_Place, tuple[Epoch, TaskId]] = {}
+    newest: dict[_ReplicaKey, tuple[Epoch, TaskId]] = {}
     for endpoint in endpoints:
-        order, place = _order(endpoint), _place(endpoint)
+        order, place = _order(endpoint), _replica_key(endpoint)
         newest[place] = max(order, newest.get(place, order))
     return newest
 
@@ -220,15 +224,15 @@ def _order(endpoint: Endpoint) -> tuple[Epoch, TaskId]:
     return (endpoint.epoch, endpoint.task_id)
 
 
-def _verdict(
+def _judge_endpoint(
     view: EndpointView,
     level: Standing,
     reason: str,
     best: Standing,
-    newest: dict[_Place, tuple[Epoch, TaskId]] | None,
+    newest: dict[_ReplicaKey, tuple[Epoch, TaskId]] | None,
 ) -> Judgement:
     if level is not best or level is Standing.GONE:
         return Judgement(view, False, reason)
-    if newest is not None and _order(view.endpoint) != newest[_place(view.endpoint)]:
+    if newest is not None and _order(view.endpoint) != newest[_replica_key(view.endpoint)]:
         return Judgement(view, False, "older task of the slot")
     return Judgement(view, True, reason)

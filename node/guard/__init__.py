@@ -1,4 +1,4 @@
-"""Ends singletons in time, without Docker and without the node's daemon."""
+"""Fences singleton tasks: kills them when their lease expires, without Docker or the daemon."""
 
 from dray.node.guard.guard import Guard, Guarded
 

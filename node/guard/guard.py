@@ -1,4 +1,4 @@
-"""Tells the guard's process until when each singleton may run, and starts it when it is needed."""
+"""Writes singleton tasks' lease deadlines for the fencing process, and starts that process."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ START_WITHIN_S: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class Guarded:
-    """A singleton's task on this machine.
+    """A singleton task on this node, with its lease deadline.
 
     Attributes:
         task_id: The task.
@@ -47,68 +47,68 @@ class Guarded:
 
 
 class Guard:
-    """The guard of one node. Every method blocks."""
+    """The daemon's handle on the fencing process. Every method blocks."""
 
     def __init__(self, folder: Path) -> None:
-        """Keep its file in a folder, which should be in memory."""
-        self._folder = folder
+        """Keep the deadline file in a directory, which should be on tmpfs."""
+        self._directory = folder
 
     def read(self) -> tuple[Guarded, ...]:
-        """Return what the last daemon wrote since the machine was started.
+        """Return the tasks that the previous daemon wrote during this host boot.
 
         Raises:
             DrayError: The file cannot be read.
         """
-        data = read_file(self._folder / process.FILE)
+        data = read_file(self._directory / process.FILE)
         if data is None:
             return ()
         try:
-            found = json.loads(data)
-            if found["boot_id"] != read_boot_id():
+            content = json.loads(data)
+            if content["boot_id"] != read_boot_id():
                 return ()
             return tuple(
                 Guarded(
-                    TaskId(each["task_id"]),
-                    SlotKey(*each["slot"]),
-                    each["until_s"],
-                    each["container_id"],
-                    each["stop_signal"],
+                    TaskId(entry["task_id"]),
+                    SlotKey(*entry["slot"]),
+                    entry["until_s"],
+                    entry["container_id"],
+                    entry["stop_signal"],
                 )
-                for each in found["tasks"]
+                for entry in content["tasks"]
             )
-        except (ValueError, LookupError, TypeError):  # of a boot that ended with a power cut
+        except (ValueError, LookupError, TypeError):  # cut short by a power failure
             return ()
 
     def write(self, tasks: Iterable[Guarded]) -> None:
-        """Replace what is guarded; return when a process does. Without any tasks it ends.
+        """Replace the guarded tasks and ensure that the process runs; without tasks it exits.
 
         Raises:
             DrayError: The file cannot be written, or the process does not start (retryable).
         """
-        path = self._folder / process.FILE
-        told = [
+        path = self._directory / process.FILE
+        entries = [
             {
-                "task_id": each.task_id,
-                "slot": [each.slot.project, each.slot.service, each.slot.slot],
-                "until_s": each.until_s,
-                "container_id": each.container_id,
-                "stop_signal": each.stop_signal,
+                "task_id": task.task_id,
+                "slot": [task.slot.project, task.slot.service, task.slot.slot],
+                "until_s": task.until_s,
+                "container_id": task.container_id,
+                "stop_signal": task.stop_signal,
             }
-            for each in tasks
+            for task in tasks
         ]
-        if not told:
+        if not entries:
             path.unlink(missing_ok=True)
             return
-        make_folder(self._folder)
-        data = json.dumps({"boot_id": read_boot_id(), "tasks": told}).encode()
+        make_folder(self._directory)
+        data = json.dumps({"boot_id": read_boot_id(), "tasks": entries}).encode()
         write_file(path, data, is_lasting=False)
         if not self.is_there():
             self._start()
 
     def is_there(self) -> bool:
-        """Return whether the process is there: it holds a lock as long as it lives."""
+        """Return whether the process is running, by the lock that it holds."""
         with contextlib.suppress(FileNotFoundError):
-            lock = os.open(self._folder / process.LOCK, os.O_RDWR | os.O_CLOEXEC)
+            lock = os.open(self._directory / process.LOCK, os.O_RDWR | os.O_CLOEXEC)
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
@@ -118,9 +118,11 @@ class Guard:
         return False
 
     def _start(self) -> None:
-        command = (sys.executable, "-I", "-S", process.__file__, str(self._folder))
-        for each in dict.fromkeys((outside_unit(command, "dray-guard", ABOUT), command)):
+        command = (sys.executable, "-I", "-S", process.__file__, str(self._directory))
+        for candidate in dict.fromkeys((outside_unit(command, "dray-guard", ABOUT), command)):
             with contextlib.suppress(OSError, subprocess.SubprocessError):
-                subprocess.run(each, check=True, stdin=subprocess.DEVNULL, timeout=START_WITHIN_S)
+                subprocess.run(
+                    candidate, check=True, stdin=subprocess.DEVNULL, timeout=START_WITHIN_S
+                )
                 return
         raise Unavailable("the guard of singletons does not start", retryable=True)

@@ -1,12 +1,13 @@
-"""The guard's process: ends the containers of singletons when their grants run out.
+"""Runs the fencing process, which kills a singleton's container when its lease expires.
 
-`python -I -S process.py FOLDER`, started by `guard` alone. The daemon writes into the folder until
-when each container may run; this process reads it twice a second and looks at the kernel's clock.
-A container gets its stop signal `STOP_S` before that time, and all of its processes are killed at
-it. One that starts late, because Docker was slow, is killed as soon as it is seen.
+Only `guard` starts it, as `python -I -S process.py DIRECTORY`. The daemon writes each container's
+deadline into the directory; this process reads it twice a second and checks the kernel's clock. A
+container gets its stop signal `STOP_S` before the deadline, and all its processes are killed at the
+deadline. One that starts late, because Docker was slow, is killed as soon as it is seen.
 
-It needs neither Docker nor the daemon, finds processes by their control group, and imports nothing
-of dray: an upgrade does not touch one that runs. It ends when the file is gone, or about the past.
+It needs neither Docker nor the daemon, finds processes by control group, and imports nothing from
+dray, so an upgrade does not affect a running one. It exits when the file is gone or all deadlines
+are long past.
 """
 
 from __future__ import annotations
@@ -25,22 +26,22 @@ __all__ = ["FILE", "LOCK", "STOP_S", "end", "look", "main"]
 
 FILE: Final = "guarded.json"
 LOCK: Final = "lock"
-STOP_S: Final = 2.0  # so that it can end cleanly
+STOP_S: Final = 2.0  # grace period for a clean exit
 LOOK_EVERY_S: Final = 0.5
-STAY_S: Final = 60.0  # after the last grant: no container starts so late
-AGAIN_S: Final = 0.05  # after a signal: a process may have made another one meanwhile
+STAY_S: Final = 60.0  # after the last lease expires: no container starts that late
+AGAIN_S: Final = 0.05  # after a signal: a process may have forked meanwhile
 KILL: Final = signal.SIGKILL.value
 
 
 def look(
     containers: Mapping[str, tuple[float, int]], told: set[str], now_s: float
 ) -> tuple[dict[str, int], float]:
-    """Return the signals that are due, by container, and when the next one is. Pure but for `told`.
+    """Return the signals that are due, by container, and the time of the next check.
 
     Args:
-        containers: Until when each may run, and the signal that stops it.
-        told: Those that have got that signal; updated.
-        now_s: The time, on CLOCK_BOOTTIME as all times here.
+        containers: The deadline and the stop signal of each container.
+        told: Containers that already got their stop signal; updated in place.
+        now_s: The time, on CLOCK_BOOTTIME like all times here.
     """
     due: dict[str, int] = {}
     next_s = now_s + LOOK_EVERY_S
@@ -59,32 +60,32 @@ def look(
 
 
 def end(container_id: str, number: int) -> bool:
-    """Send a signal to a container: SIGKILL to all of its processes, others to its first one.
+    """Signal a container: SIGKILL goes to all its processes, other signals to its oldest one.
 
     Returns:
-        Whether it has any.
+        Whether it has any processes.
     """
-    found = sorted(_processes(container_id))
-    for _, pid in found if number == KILL else found[:1]:
+    processes = sorted(_list_processes(container_id))
+    for _, pid in processes if number == KILL else processes[:1]:
         with contextlib.suppress(ProcessLookupError):
             handle = os.pidfd_open(pid)
             try:
-                if _is_of(pid, container_id):  # the number may be another process's by now
+                if _belongs_to(pid, container_id):  # the pid may have been reused
                     signal.pidfd_send_signal(handle, number)
             finally:
                 os.close(handle)
-    return bool(found)
+    return bool(processes)
 
 
-def _processes(container_id: str) -> Iterator[tuple[int, int]]:
-    """Yield the processes of a container: when each began, and its number."""
+def _list_processes(container_id: str) -> Iterator[tuple[int, int]]:
+    """Yield (start time, pid) for each process of a container."""
     for name in os.listdir("/proc"):
-        if name.isdecimal() and _is_of(int(name), container_id):
+        if name.isdecimal() and _belongs_to(int(name), container_id):
             with contextlib.suppress(OSError), open(f"/proc/{name}/stat", "rb") as file:
                 yield int(file.read().rpartition(b")")[2].split()[19]), int(name)
 
 
-def _is_of(pid: int, container_id: str) -> bool:
+def _belongs_to(pid: int, container_id: str) -> bool:
     try:
         with open(f"/proc/{pid}/cgroup", "rb") as file:  # names there may be any bytes
             return container_id.encode() in file.read()
@@ -97,32 +98,32 @@ def _clock_s() -> float:
 
 
 def _read(path: str) -> dict[str, tuple[float, int]] | None:
-    """Return the guarded containers; None: the file is gone, or needs nobody any more."""
+    """Return the guarded containers, or None if the file is gone or long expired."""
     try:
         with open(path, encoding="utf-8") as file:
             tasks: list[dict[str, Any]] = json.load(file)["tasks"]
     except FileNotFoundError:
         return None
-    if all(each["until_s"] + STAY_S < _clock_s() for each in tasks):
+    if all(task["until_s"] + STAY_S < _clock_s() for task in tasks):
         return None
     return {
-        each["container_id"]: (each["until_s"], each["stop_signal"])
-        for each in tasks
-        if each["container_id"]
+        task["container_id"]: (task["until_s"], task["stop_signal"])
+        for task in tasks
+        if task["container_id"]
     }
 
 
 def _watch(path: str) -> None:
-    """Guard as long as the file asks for it."""
-    told: set[str] = set()
+    """Enforce the deadlines for as long as the file has current ones."""
+    signalled: set[str] = set()
     while (containers := _read(path)) is not None:
-        due, next_s = look(containers, told, _clock_s())
+        due, next_s = look(containers, signalled, _clock_s())
         has_ended = [end(container_id, number) for container_id, number in due.items()]
         time.sleep(AGAIN_S if any(has_ended) else max(next_s - _clock_s(), AGAIN_S))
 
 
-def _go_into_background() -> None:
-    """Leave the daemon, whose end is not this process's, and survive a lack of memory."""
+def _daemonize() -> None:
+    """Daemonize, and exempt this process from the OOM killer."""
     if os.fork():
         os._exit(0)
     os.setsid()
@@ -135,7 +136,7 @@ def _go_into_background() -> None:
 
 
 def main(folder: str) -> None:
-    """Guard what a folder names, unless another process does."""
+    """Enforce the deadlines in a directory, unless another process already does."""
     path = os.path.join(folder, FILE)
     lock = os.open(os.path.join(folder, LOCK), os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
     is_in_background = False
@@ -145,7 +146,7 @@ def main(folder: str) -> None:
         except BlockingIOError:
             return
         if not is_in_background:
-            _go_into_background()  # with the lock: whoever started this can rely on it
+            _daemonize()  # after locking, so the caller can rely on the lock
             is_in_background = True
         _watch(path)
         fcntl.flock(lock, fcntl.LOCK_UN)  # then the file is read again: it may be a new one

@@ -1,1 +1,1 @@
-"""The node's proxy: what it is told, and how."""
+"""Configures the node's ingress proxy (Caddy) and collects its request metrics."""

@@ -1,7 +1,8 @@
-"""Keeps the configuration of the node's proxy: in a file that it starts with, and in it.
+"""Applies ingress routes to the node's Caddy proxy, by its admin API and its start-up file.
 
-The proxy is a container like any other. It shares a folder in memory with the daemon, where it has
-its socket. A copy on the disk, with mode 0600, is for the time after a boot without a leader.
+The proxy is an ordinary container. It shares a tmpfs directory with the daemon, which holds its
+configuration file and admin socket. A copy on disk, with mode 0600, is used after a reboot without
+a leader.
 """
 
 from __future__ import annotations
@@ -29,98 +30,98 @@ ANSWER_BYTES_MAX: Final = 4_096
 
 
 class Proxy:
-    """The node's side of its proxy, whether it has one or not."""
+    """Manages the configuration of the node's proxy, whether or not one is running."""
 
     def __init__(
         self, run_dir: Path, data_dir: Path, resolver: Callable[[], str], clock: Clock, log: Logger
     ) -> None:
-        """Begin with what is on the disk.
+        """Set up the manager.
 
         Args:
-            run_dir: The daemon's folder in memory.
-            data_dir: Its folder on the disk.
-            resolver: Returns the address of the node's name server.
-            clock: Its pauses.
-            log: Gets a line when the proxy refuses its configuration.
+            run_dir: The daemon's tmpfs directory.
+            data_dir: Its data directory.
+            resolver: Returns the address of the node's DNS server.
+            clock: For retry delays.
+            log: Gets a line when the proxy rejects its configuration.
         """
         self._file = run_dir / Path(FOLDER).name / CONFIG
-        self._kept = data_dir / "ingress.json"
+        self._saved_file = data_dir / "ingress.json"
         self._resolver = resolver
         self._clock = clock
         self._log = log
-        self._told: IngressConfig | None = None
-        self._is_old = False
-        self._news = asyncio.Event()
+        self._desired: IngressConfig | None = None
+        self._is_old_caddy = False
+        self._changed = asyncio.Event()
 
     def take(self, told: IngressConfig) -> None:
-        """Take over what the leader says."""
-        self._told = told
-        self._news.set()
+        """Accept a new ingress configuration from the leader."""
+        self._desired = told
+        self._changed.set()
 
     async def run(self) -> None:
-        """Carry out what the leader says, until cancelled."""
-        with contextlib.suppress(OSError, DrayError):  # as good as what the leader says soon
+        """Apply each new configuration, until cancelled."""
+        with contextlib.suppress(OSError, DrayError):  # the leader sends a configuration soon
             await asyncio.to_thread(self._restore)
-        written, said = b"", ""
+        written, last_logged = b"", ""
         while True:
-            await self._news.wait()
-            self._news.clear()
-            told = self._told
-            assert told is not None
-            data = self._config(told)
+            await self._changed.wait()
+            self._changed.clear()
+            config = self._desired
+            assert config is not None
+            data = self._config(config)
             try:
-                refusal = await self.tell(told, data) if told.is_served else None
-                # What a proxy refuses stays out of the file, with which it has to start again.
+                refusal = await self.tell(config, data) if config.is_served else None
+                # Keep a rejected configuration out of the file that the proxy restarts with.
                 if not refusal and data != written:
-                    await asyncio.to_thread(self._write, data, is_kept=told.is_served)
+                    await asyncio.to_thread(self._write, data, is_kept=config.is_served)
                     written = data
             except (DrayError, OSError) as error:
                 refusal = str(error) or type(error).__name__
             if refusal is None:
                 continue
-            if refusal and refusal != said:
-                said = refusal
+            if refusal and refusal != last_logged:
+                last_logged = refusal
                 self._log.warning("the proxy does not take its routes", error=refusal)
             await self._clock.sleep(AGAIN_S)
-            self._news.set()
+            self._changed.set()
 
-    def _config(self, told: IngressConfig, *, keeps_streams: bool = False) -> bytes:
-        config = caddy_config(told, FOLDER, self._resolver(), keeps_streams=keeps_streams)
+    def _config(self, ingress: IngressConfig, *, keeps_streams: bool = False) -> bytes:
+        config = caddy_config(ingress, FOLDER, self._resolver(), keeps_streams=keeps_streams)
         return json.dumps(config).encode()
 
     async def tell(self, told: IngressConfig, data: bytes) -> str | None:
-        """Have the proxy load its configuration, with what only newer ones understand if it does.
+        """Load a configuration into the proxy, with newer options if it supports them.
 
         Args:
-            told: What the leader says.
-            data: What its file is to have, which every version reads.
+            told: The ingress configuration from the leader.
+            data: The fallback configuration, which every version accepts.
 
         Returns:
             The same as `_load`.
         """
-        if not self._is_old:
+        if not self._is_old_caddy:
             refusal = await self._load(self._config(told, keeps_streams=True))
-            self._is_old = refusal is not None and "unknown field" in refusal
-            if not self._is_old:
+            self._is_old_caddy = refusal is not None and "unknown field" in refusal
+            if not self._is_old_caddy:
                 return refusal
         refusal = await self._load(data)
-        self._is_old = refusal != ""  # the next one may be newer
+        self._is_old_caddy = refusal != ""  # the next one may be newer
         return refusal
 
     def _restore(self) -> None:
-        """Have a file for a proxy that starts before the leader says anything: the last one."""
+        """Restore the last configuration file, for a proxy that starts before the leader."""
         if not self._file.exists():
-            is_known = self._kept.exists()
-            data = self._kept.read_bytes() if is_known else self._config(IngressConfig())
+            is_known = self._saved_file.exists()
+            data = self._saved_file.read_bytes() if is_known else self._config(IngressConfig())
             self._write(data, is_kept=is_known)
 
     def _write(self, data: bytes, *, is_kept: bool) -> None:
         self._file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_file(self._file, data, is_lasting=False)
         if is_kept:
-            write_file(self._kept, data)
+            write_file(self._saved_file, data)
         else:
-            self._kept.unlink(missing_ok=True)
+            self._saved_file.unlink(missing_ok=True)
 
     async def _load(self, data: bytes) -> str | None:
         """Have the proxy load its configuration.
@@ -140,10 +141,10 @@ class Proxy:
                     )
                     writer.write(head.encode() + data)
                     await writer.drain()
-                    answer = await reader.read(ANSWER_BYTES_MAX)
+                    response = await reader.read(ANSWER_BYTES_MAX)
                 finally:
                     writer.close()
         except (FileNotFoundError, ConnectionRefusedError):
             return ""
-        status, _, rest = answer.decode(errors="replace").partition("\r\n")
+        status, _, rest = response.decode(errors="replace").partition("\r\n")
         return None if " 200 " in f"{status} " else rest.rpartition("\r\n\r\n")[2] or status

@@ -1,4 +1,4 @@
-"""Reads the proxy's log of requests, which lies in memory and starts anew at 1 MB."""
+"""Tails the ingress proxy's access log, which is on tmpfs and rotates at 1 MB, for metrics."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class ProxyRequests:
             self.close()
 
     def skip(self) -> None:
-        """Leave out what was written until now: the daemon before has counted it."""
+        """Skip the existing log content, which the previous daemon has counted."""
         self._open()
         if self._file is not None:
             self._file.seek(0, os.SEEK_END)
@@ -74,13 +74,13 @@ class ProxyRequests:
 
     def _is_current(self) -> bool:
         try:
-            found = self._path.stat()
+            status = self._path.stat()
         except OSError:
             return True  # there is no other one yet
-        return self._file is not None and os.path.samestat(found, os.fstat(self._file.fileno()))
+        return self._file is not None and os.path.samestat(status, os.fstat(self._file.fileno()))
 
     def close(self) -> None:
-        """Read no longer."""
+        """Close the log file."""
         if self._file is not None:
             self._file.close()
             self._file = None

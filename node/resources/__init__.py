@@ -1,1 +1,1 @@
-"""Measures the machine's capacity, the use of it by tasks, and shortages."""
+"""Measures the host's capacity, the resource usage of its tasks, and resource shortages."""

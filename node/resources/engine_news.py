@@ -1,4 +1,4 @@
-"""Tells the leader when the node's Docker Engine is another one, or has other labels."""
+"""Reconnects to the leader when the Docker Engine's version, platform or labels change."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ async def tell_engine(
         reconnect: Opens a new stream.
         clock: Measures time.
     """
-    told = _told(engine())
+    reported = _reported_fields(engine())
     while True:
         await sleep_in_step(clock, LOOK_S)
-        if (now := _told(engine())) != told:
-            told = now
+        if (now := _reported_fields(engine())) != reported:
+            reported = now
             await reconnect()
 
 
-def _told(engine: EngineInfo | None) -> object:
-    """Return what a Hello says of an engine."""
+def _reported_fields(engine: EngineInfo | None) -> object:
+    """Return the engine fields that a Hello reports."""
     if engine is None:
         return None
     return (engine.version, engine.os, engine.architecture, engine.labels)

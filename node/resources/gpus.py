@@ -1,4 +1,4 @@
-"""Finds the machine's NVIDIA GPUs, with the ids by which Docker gives them to containers.
+"""Discovers the host's NVIDIA GPUs and the ids by which Docker assigns them to containers.
 
 `nvidia-smi` is asked, which also knows their memory; without it the driver's files in /proc are
 read. On a machine without the driver this costs two file system accesses.
@@ -29,7 +29,7 @@ GPUS_MAX: Final = 64  # of one node
 SMI_TIMEOUT_S: Final = 20.0  # without persistence mode it loads the driver first, for 3 to 5 s
 _OUTPUT_BYTES_MAX: Final = 65_536
 _MIB: Final = 1024**2
-_FOLDER: Final = Path("/proc/driver/nvidia/gpus")
+_DRIVER_DIRECTORY: Final = Path("/proc/driver/nvidia/gpus")
 _QUERY: Final = ("--query-gpu=uuid,name,memory.total", "--format=csv,noheader,nounits")
 _UUID: Final = re.compile(r"GPU-[0-9a-fA-F-]+")
 
@@ -43,50 +43,50 @@ class GpuReading:
 
 
 class GpuSource(Protocol):
-    """Finds the machine's GPUs."""
+    """Discovers the host's GPUs."""
 
     async def glance(self) -> GpuReading:
-        """Return ids and models, which are known at once."""
+        """Return ids and models quickly, without memory sizes."""
         ...
 
     async def read(self) -> GpuReading:
-        """Return the machine's GPUs. Takes up to 20 s."""
+        """Return the host's GPUs. Takes up to 20 s."""
         ...
 
 
 class NvidiaGpus:
     """Finds NVIDIA GPUs by `nvidia-smi` or the driver's files; a `GpuSource`."""
 
-    def __init__(self, tool: str = "nvidia-smi", folder: Path = _FOLDER) -> None:
-        """Set the tool's name, found on PATH, and the driver's folder."""
+    def __init__(self, tool: str = "nvidia-smi", folder: Path = _DRIVER_DIRECTORY) -> None:
+        """Set the tool's name, found on PATH, and the driver's directory."""
         self._tool = tool
-        self._folder = folder
+        self._directory = folder
 
     async def glance(self) -> GpuReading:
         """Return the GPUs of the driver's files."""
         return GpuReading(await asyncio.to_thread(self._from_files))
 
     async def read(self) -> GpuReading:
-        """Return the machine's GPUs."""
+        """Return the host's GPUs."""
         tool = await asyncio.to_thread(shutil.which, self._tool)
         files = await self.glance()
         if tool is None:
             return files
-        asked = await self._asked(tool)
-        if asked.problem and files.gpus:
-            return GpuReading(files.gpus, asked.problem)
-        return asked
+        from_smi = await self._query_smi(tool)
+        if from_smi.problem and files.gpus:
+            return GpuReading(files.gpus, from_smi.problem)
+        return from_smi
 
     def _from_files(self) -> tuple[Gpu, ...]:
-        found = []
+        gpus = []
         with contextlib.suppress(OSError):
-            for path in sorted(self._folder.glob("*/information"))[:GPUS_MAX]:
+            for path in sorted(self._directory.glob("*/information"))[:GPUS_MAX]:
                 gpu = gpu_from_information(path.read_text(encoding="ascii", errors="replace"))
                 if gpu is not None:
-                    found.append(gpu)
-        return tuple(sorted(found, key=lambda gpu: gpu.id))
+                    gpus.append(gpu)
+        return tuple(sorted(gpus, key=lambda gpu: gpu.id))
 
-    async def _asked(self, tool: str) -> GpuReading:
+    async def _query_smi(self, tool: str) -> GpuReading:
         try:
             process = await asyncio.create_subprocess_exec(
                 tool,
@@ -119,15 +119,15 @@ class NvidiaGpus:
 
 def gpus_from_smi(text: str) -> tuple[Gpu, ...]:
     """Parse `nvidia-smi`'s lines of `uuid, name, MiB`; other lines are skipped."""
-    found = {}
+    by_uuid = {}
     for line in text.splitlines():
         uuid, _, rest = line.partition(",")
         name, _, memory = rest.rpartition(",")
         if _UUID.fullmatch(uuid.strip()) and name.strip():
             size = memory.strip()
             memory_bytes = int(size) * _MIB if size.isdecimal() else 0
-            found[uuid.strip()] = Gpu(uuid.strip(), name.strip(), memory_bytes)
-    return tuple(found[uuid] for uuid in sorted(found))[:GPUS_MAX]
+            by_uuid[uuid.strip()] = Gpu(uuid.strip(), name.strip(), memory_bytes)
+    return tuple(by_uuid[uuid] for uuid in sorted(by_uuid))[:GPUS_MAX]
 
 
 def gpu_from_information(text: str) -> Gpu | None:

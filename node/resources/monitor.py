@@ -1,4 +1,4 @@
-"""Measures the machine, its tasks and its engine periodically, and reports faults."""
+"""Monitors the host, its tasks' resource usage and the Docker Engine, and reports faults."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ _ROUND_BYTES: Final = 256 * 1024
 
 
 class MachineMonitor:
-    """Measures the machine, its tasks and its engine."""
+    """Periodically measures the host, its tasks and its Docker Engine."""
 
     def __init__(
         self,
@@ -90,7 +90,7 @@ class MachineMonitor:
         self._containers = containers
         self._faults = faults
         self._clock = clock
-        self._data_folder = data_folder
+        self._data_directory = data_folder
         self._reserve = reserve
         self.tasks_max = tasks_max
         self.engine: EngineInfo | None = None
@@ -118,7 +118,7 @@ class MachineMonitor:
         return capacity_of(self._reading, reserve, self.tasks_max, self._gpus.gpus)
 
     def node_usage(self) -> NodeUsage:
-        """Return the use of the whole machine."""
+        """Return the resource usage of the whole host."""
         return self._usage
 
     def task_usages(self) -> tuple[TaskUsage, ...]:
@@ -128,23 +128,25 @@ class MachineMonitor:
     # ---- measuring -------------------------------------------------------------------------------
 
     async def measure(self) -> None:
-        """Measure the machine once."""
+        """Measure the host once."""
         self.boot_id = self.boot_id or await asyncio.to_thread(read_boot_id)
         data = self.engine.data_root if self.engine is not None else ""
         reading = await asyncio.to_thread(read_machine, data, self._clock.monotonic_s())
         self._usage = usage_of(self._reading, reading)
         self._reading = reading
-        folders = [str(self._data_folder)]
+        directories = [str(self._data_directory)]
         if self.engine is not None and self.engine.images_in_containerd:
-            folders.insert(0, await asyncio.to_thread(containerd_folder))
-        others = await asyncio.to_thread(lambda: [read_disk(folder) for folder in folders])
+            directories.insert(0, await asyncio.to_thread(containerd_folder))
+        others = await asyncio.to_thread(
+            lambda: [read_disk(directory) for directory in directories]
+        )
         self._faults.tell("disks", disk_faults((reading.engine_disk, *others)))
 
     async def run(self) -> None:
         """Measure until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._watch_engine(), name="engine")
-            group.create_task(self._watch_lateness(), name="lateness")
+            group.create_task(self._watch_loop_lag(), name="lateness")
             group.create_task(self._watch_gpus(), name="gpus")
             while True:
                 await self.measure()
@@ -166,15 +168,15 @@ class MachineMonitor:
             if container_id in self._groups
         }
         at_s = self._clock.monotonic_s()
-        found = await asyncio.to_thread(
-            lambda: {each: read_task(group, at_s) for each, (_, group) in known.items()}
+        measured = await asyncio.to_thread(
+            lambda: {task: read_task(group, at_s) for task, (_, group) in known.items()}
         )
         await self._measure_ports(at_s)
         self._replied &= self._groups.keys()
         usages, readings = [], {}
         slots, used = self._slots(), dict[SlotKey, Used]()
-        for task_id in sorted(found):
-            reading, container_id = found[task_id], known[task_id][0]
+        for task_id in sorted(measured):
+            reading, container_id = measured[task_id], known[task_id][0]
             if reading is None:
                 del self._groups[container_id]
                 continue
@@ -192,7 +194,7 @@ class MachineMonitor:
             )
             usages.append(usage)
             if (slot := slots.get(task_id)) is not None:
-                now, other = _used(usages[-1], last, reading), used.get(slot)
+                now, other = _make_sample(usages[-1], last, reading), used.get(slot)
                 used[slot] = now if other is None else now.with_(other)  # an update may run two
         self._readings = readings
         self._task_usages = tuple(usages)
@@ -209,12 +211,12 @@ class MachineMonitor:
 
     async def _find_group(self, container_id: str) -> ProcessGroup | None:
         try:
-            found = await self._runtime.inspect(container_id, seen_within_s=CACHED_FOR_S)
+            container = await self._runtime.inspect(container_id, seen_within_s=CACHED_FOR_S)
         except (Unavailable, DeadlineExceeded, PeerMisbehaved):
             return None
-        if found is None or not found.pid:
+        if container is None or not container.pid:
             return None
-        return await asyncio.to_thread(find_group, found.pid)
+        return await asyncio.to_thread(find_group, container.pid)
 
     # ---- engine, GPUs and event loop -------------------------------------------------------------
 
@@ -224,7 +226,7 @@ class MachineMonitor:
         try:
             self.engine = await self._runtime.info()
         except (Unavailable, DeadlineExceeded) as error:
-            self._report_engine_away(error.message)
+            self._report_engine_down(error.message)
             return
         missing = ", ".join(self.engine.unlimited)
         if missing and self._log is not None and (before is None or before != self.engine):
@@ -238,7 +240,7 @@ class MachineMonitor:
         self._faults.tell("engine", faults)
 
     async def glance_at_gpus(self) -> None:
-        """Read the GPUs that are known at once."""
+        """Read the GPUs quickly, without running `nvidia-smi`."""
         if self._gpu_source is not None:
             self._gpus = await self._gpu_source.glance()
 
@@ -259,10 +261,10 @@ class MachineMonitor:
             if await self._ping_engine() and now_s - described_at_s >= DESCRIBED_EVERY_S:
                 await self.look_at_engine()
                 described_at_s = now_s
-            is_away = any(fault.kind is FaultKind.DOCKER_AWAY for fault in self._faults.all())
-            if is_away:
+            is_down = any(fault.kind is FaultKind.DOCKER_AWAY for fault in self._faults.all())
+            if is_down:
                 described_at_s = -math.inf
-            await self._clock.sleep(1.0 if is_away else ENGINE_EVERY_S)
+            await self._clock.sleep(1.0 if is_down else ENGINE_EVERY_S)
 
     async def _ping_engine(self) -> bool:
         """Return whether the engine responds; report a fault if it does not."""
@@ -270,18 +272,18 @@ class MachineMonitor:
             async with asyncio.timeout(PING_TIMEOUT_S):
                 await self._runtime.ping()
         except TimeoutError:
-            self._report_engine_away(f"no response within {PING_TIMEOUT_S:g} s")
+            self._report_engine_down(f"no response within {PING_TIMEOUT_S:g} s")
         except (Unavailable, DeadlineExceeded) as error:
-            self._report_engine_away(error.message)
+            self._report_engine_down(error.message)
         else:
             return True
         return False
 
-    def _report_engine_away(self, cause: str) -> None:
+    def _report_engine_down(self, cause: str) -> None:
         text = f"the Docker Engine does not answer ({cause}); containers keep running"
         self._faults.tell("engine", {FaultKind.DOCKER_AWAY: text})
 
-    async def _watch_lateness(self) -> None:
+    async def _watch_loop_lag(self) -> None:
         clear_at_s = 0.0
         while True:
             before_s = self._clock.monotonic_s()
@@ -315,7 +317,7 @@ def _has_replied(before: TaskReading, now: TaskReading) -> bool:
     return now.connections > before.connections and has_sent_data
 
 
-def _used(usage: TaskUsage, before: TaskReading | None, now: TaskReading) -> Used:
+def _make_sample(usage: TaskUsage, before: TaskReading | None, now: TaskReading) -> Used:
     """Return the use of a task with its traffic a second."""
     received = sent = 0
     if before is not None and now.at_s > before.at_s:

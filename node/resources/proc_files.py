@@ -1,4 +1,4 @@
-"""Reads the kernel's counters of the machine and of containers from /proc and /sys."""
+"""Reads host and container resource counters from /proc and the cgroup file system."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _FILE_BYTES_MAX: Final = 65_536
 _MOUNTS_BYTES_MAX: Final = 4_194_304  # a container has several, of 300 B each
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _CONTAINERD_CONFIG: Final = Path("/etc/containerd/config.toml")
-_CONTAINERD_FOLDER: Final = "/var/lib/containerd"
+_CONTAINERD_DIRECTORY: Final = "/var/lib/containerd"
 _NANOSECONDS: Final = 1_000_000_000
 _TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 
@@ -41,9 +41,9 @@ def read_machine(engine_data: str, at_s: float) -> MachineReading:
         engine_data: Folder of Docker's data; empty: not known, the root file system is read.
         at_s: Now, monotonic.
     """
-    memory = dict(line.split(":", 1) for line in _text("/proc/meminfo").splitlines())
-    total, available = (_kib(memory.get(name, "")) for name in ("MemTotal", "MemAvailable"))
-    times = [int(word) for word in _text("/proc/stat").partition("\n")[0].split()[1:9]]
+    memory = dict(line.split(":", 1) for line in _read_text("/proc/meminfo").splitlines())
+    total, available = (_parse_kib(memory.get(name, "")) for name in ("MemTotal", "MemAvailable"))
+    times = [int(word) for word in _read_text("/proc/stat").partition("\n")[0].split()[1:9]]
     user, nice, system, _idle, _io_wait, irq, soft_irq, steal = times  # `user` includes guests
     return MachineReading(
         at_s=at_s,
@@ -52,33 +52,33 @@ def read_machine(engine_data: str, at_s: float) -> MachineReading:
         memory_total_bytes=total,
         memory_available_bytes=available,
         pids=sum(name.isdecimal() for name in os.listdir("/proc")),
-        pids_max=int(_text("/proc/sys/kernel/pid_max") or "32768"),
+        pids_max=int(_read_text("/proc/sys/kernel/pid_max") or "32768"),
         engine_disk=read_disk(engine_data or "/"),
-        cpu_pressure_millis=_pressure("cpu"),
-        memory_pressure_millis=_pressure("memory"),
-        io_pressure_millis=_pressure("io"),
+        cpu_pressure_millis=_read_pressure("cpu"),
+        memory_pressure_millis=_read_pressure("memory"),
+        io_pressure_millis=_read_pressure("io"),
         etcd_disk_full=is_etcd_disk_full(),
-        mounts=network_mounts(_mountinfo()),
+        mounts=network_mounts(_read_mountinfo()),
     )
 
 
 def read_boot_id() -> str:
     """Return the kernel's boot id, which changes with every start of the machine."""
-    return _text("/proc/sys/kernel/random/boot_id").strip()
+    return _read_text("/proc/sys/kernel/random/boot_id").strip()
 
 
 def read_disk(path: str) -> DiskReading:
     """Read the file system of a path; its size is 0 if it cannot be read."""
     try:
-        found = os.statvfs(path)
+        status = os.statvfs(path)
     except OSError:
         return DiskReading(path, 0, 0)
     return DiskReading(
         path,
-        found.f_blocks * found.f_frsize,
-        found.f_bavail * found.f_frsize,
-        found.f_files,
-        found.f_favail,
+        status.f_blocks * status.f_frsize,
+        status.f_bavail * status.f_frsize,
+        status.f_files,
+        status.f_favail,
     )
 
 
@@ -88,18 +88,18 @@ def containerd_folder(config: Path = _CONTAINERD_CONFIG) -> str:
         root = tomllib.loads(config.read_text(encoding="utf-8")).get("root")
     except (OSError, ValueError):
         root = None
-    return root if isinstance(root, str) and root else _CONTAINERD_FOLDER
+    return root if isinstance(root, str) and root else _CONTAINERD_DIRECTORY
 
 
-def _kib(text: str) -> int:
+def _parse_kib(text: str) -> int:
     """Return the bytes of a line such as "  8 kB"; 0 without one."""
     return int(text.split()[0]) * 1024 if text.strip() else 0
 
 
-def _pressure(what: str) -> int:
+def _read_pressure(what: str) -> int:
     """Return a PSI average in thousandths; 0 if the kernel has none."""
-    found = _PRESSURE.match(_text(f"/proc/pressure/{what}"))
-    return round(float(found[1]) * 10) if found is not None else 0
+    match = _PRESSURE.match(_read_text(f"/proc/pressure/{what}"))
+    return round(float(match[1]) * 10) if match is not None else 0
 
 
 # ---- one container -------------------------------------------------------------------------------
@@ -146,33 +146,33 @@ class TaskReading:
 
 def find_group(pid: int) -> ProcessGroup | None:
     """Return the cgroup files of a container's main process; None: it has ended."""
-    folders: dict[str, Path] = {}
-    for line in _text(f"/proc/{pid}/cgroup").splitlines():
+    directories: dict[str, Path] = {}
+    for line in _read_text(f"/proc/{pid}/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         for controller in controllers.split(","):
-            folder = _CGROUPS / controller if controller else _CGROUPS
-            folders[controller] = folder / path.lstrip("/")
-    if "memory" in folders and "cpuacct" in folders:
-        pids = folders.get("pids", folders["memory"])
+            directory = _CGROUPS / controller if controller else _CGROUPS
+            directories[controller] = directory / path.lstrip("/")
+    if "memory" in directories and "cpuacct" in directories:
+        pids = directories.get("pids", directories["memory"])
         return ProcessGroup(
             pid,
-            folders["cpuacct"] / "cpuacct.usage",
-            folders["memory"] / "memory.usage_in_bytes",
-            folders["memory"] / "memory.stat",
+            directories["cpuacct"] / "cpuacct.usage",
+            directories["memory"] / "memory.usage_in_bytes",
+            directories["memory"] / "memory.stat",
             pids / "pids.current",
-            folders.get("blkio", folders["memory"]) / "blkio.throttle.io_service_bytes",
+            directories.get("blkio", directories["memory"]) / "blkio.throttle.io_service_bytes",
             is_v2=False,
         )
-    if "" not in folders:
+    if "" not in directories:
         return None
-    own = folders[""]
+    unified = directories[""]
     return ProcessGroup(
         pid,
-        own / "cpu.stat",
-        own / "memory.current",
-        own / "memory.stat",
-        own / "pids.current",
-        own / "io.stat",
+        unified / "cpu.stat",
+        unified / "memory.current",
+        unified / "memory.stat",
+        unified / "pids.current",
+        unified / "io.stat",
         is_v2=True,
     )
 
@@ -183,22 +183,22 @@ def read_task(group: ProcessGroup, at_s: float) -> TaskReading | None:
         cpu = _bytes(group.cpu)
         memory = int(_bytes(group.memory))
         stat = _bytes(group.memory_stat)
-        cpu_ns = _value(cpu, b"usage_usec") * 1000 if group.is_v2 else int(cpu)
+        cpu_ns = _parse_counter(cpu, b"usage_usec") * 1000 if group.is_v2 else int(cpu)
     except (OSError, ValueError):
         return None
-    unused = _value(stat, b"inactive_file" if group.is_v2 else b"total_inactive_file")
-    received, sent, sent_packets = _network(group.pid)
-    read, written = _block_io(group)
+    unused = _parse_counter(stat, b"inactive_file" if group.is_v2 else b"total_inactive_file")
+    received, sent, sent_packets = _read_network_counters(group.pid)
+    read, written = _read_block_io(group)
     return TaskReading(
         at_s,
         cpu_ns,
         max(0, memory - unused),
-        int(_small(group.pids) or 0),
+        int(_read_or_empty(group.pids) or 0),
         received,
         sent,
         read,
         written,
-        _connections(group.pid),
+        _read_accepted_connections(group.pid),
         sent_packets,
     )
 
@@ -212,16 +212,16 @@ def _bytes(path: Path) -> bytes:
         os.close(descriptor)
 
 
-def _value(data: bytes, name: bytes) -> int:
+def _parse_counter(data: bytes, name: bytes) -> int:
     """Return the number after a name in a file of `name number` lines; 0: it is missing."""
     start = (b"\n" + data).find(b"\n" + name + b" ")
     return int(data[start + len(name) :].split(b"\n", 1)[0]) if start >= 0 else 0
 
 
-def _network(pid: int) -> tuple[int, int, int]:
+def _read_network_counters(pid: int) -> tuple[int, int, int]:
     """Return bytes received, bytes sent and packets sent in a process' namespace, without `lo`."""
     received = sent = packets = 0
-    for line in _small(Path(f"/proc/{pid}/net/dev")).splitlines()[2:]:
+    for line in _read_or_empty(Path(f"/proc/{pid}/net/dev")).splitlines()[2:]:
         name, _, numbers = line.partition(b":")
         columns = numbers.split()
         if name.strip() != b"lo" and len(columns) >= 10:
@@ -231,16 +231,18 @@ def _network(pid: int) -> tuple[int, int, int]:
     return received, sent, packets
 
 
-def _connections(pid: int) -> int:
+def _read_accepted_connections(pid: int) -> int:
     """Return how many TCP connections a process' network namespace has taken."""
-    names, _, rest = _small(Path(f"/proc/{pid}/net/snmp")).partition(b"\nTcp: ")[2].partition(b"\n")
+    names, _, rest = (
+        _read_or_empty(Path(f"/proc/{pid}/net/snmp")).partition(b"\nTcp: ")[2].partition(b"\n")
+    )
     numbers = rest.partition(b"\n")[0].split()[1:]
     return int(dict(zip(names.split(), numbers, strict=False)).get(b"PassiveOpens", 0))
 
 
-def _block_io(group: ProcessGroup) -> tuple[int, int]:
+def _read_block_io(group: ProcessGroup) -> tuple[int, int]:
     read = written = 0
-    for line in _small(group.io).splitlines():
+    for line in _read_or_empty(group.io).splitlines():
         words = line.split()
         if group.is_v2:
             values = dict(word.split(b"=") for word in words[1:] if b"=" in word)
@@ -252,7 +254,7 @@ def _block_io(group: ProcessGroup) -> tuple[int, int]:
     return read, written
 
 
-def _small(path: Path) -> bytes:
+def _read_or_empty(path: Path) -> bytes:
     """Return the content of a small file; empty if it cannot be read."""
     try:
         return _bytes(path)
@@ -260,7 +262,7 @@ def _small(path: Path) -> bytes:
         return b""
 
 
-def _mountinfo() -> str:
+def _read_mountinfo() -> str:
     """Return the kernel's list of mounts; empty if it cannot be read whole."""
     try:
         with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as file:
@@ -270,7 +272,7 @@ def _mountinfo() -> str:
     return text if len(text) < _MOUNTS_BYTES_MAX else ""
 
 
-def _text(path: str | Path) -> str:
+def _read_text(path: str | Path) -> str:
     """Return the text of a small file; empty if it cannot be read."""
     try:
         with open(path, encoding="ascii", errors="replace") as file:

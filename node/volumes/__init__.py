@@ -1,3 +1,3 @@
-"""Copies whole volumes exactly, by reading and writing the node's file system."""
+"""Copies whole volumes with all file metadata, for backups, restores and moves."""
 
 __all__: list[str] = []

@@ -1,4 +1,4 @@
-"""Finds the directory of a volume, and names the directories that a restore makes beside it."""
+"""Locates a volume's data directory, and names the staging directories used by a restore."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The decisions about the node's certificate, without clock, files and connections."""
+"""Pure certificate logic: renewal timing and the diagnosis of TLS failures."""

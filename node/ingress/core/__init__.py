@@ -1,1 +1,1 @@
-"""What the proxy's configuration says. Pure."""
+"""Pure ingress logic: generating Caddy's configuration and parsing its access log."""

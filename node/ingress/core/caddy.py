@@ -1,9 +1,9 @@
-"""Makes the configuration of Caddy, 2.6 or later, from what the leader says of routes.
+"""Generates the JSON configuration for Caddy 2.6 or later from the leader's ingress routes.
 
-It has no endpoints: the proxy asks the node's name server for them, again and again. So it follows
-them while the daemon and the leader are away, and is not loaded again when a container starts or
-stops, which would end connections of clients. While the name server does not answer, requests go to
-the service's own address.
+The configuration lists no endpoints: the proxy keeps resolving them through the node's DNS server.
+So it follows them while the daemon and the leader are down, and needs no reload, which would close
+client connections, when a container starts or stops. While DNS does not respond, requests go to the
+service's VIP.
 """
 
 from __future__ import annotations
@@ -26,20 +26,19 @@ __all__ = ["HOST_HEADER", "caddy_config"]
 Json: TypeAlias = dict[str, Any]
 
 HOST_HEADER: Final = "dray"  # of the daemon's requests to the proxy
-# How old the proxy's knowledge of endpoints may be. Containers that are stopped take requests for a
-# second longer, as long as DNS answers hold. Every look holds up all requests for a moment, so with
-# hundreds of routes there are fewer.
+# The proxy's DNS refresh interval. Stopping containers accept requests for one more second, the DNS
+# TTL. Each refresh briefly blocks all requests, so with hundreds of routes it is longer.
 REFRESH_MIN_MS: Final = 250
 REFRESH_MAX_MS: Final = 1_000
-# Less than servers leave an unused connection open (5 s in Node.js): a request never meets its end.
+# Below servers' keep-alive timeouts (5 s in Node.js), so a request never races with a close.
 IDLE_S: Final = 2
-IDLE_MAX: Final = 32  # to one container; where an idle time is given, Caddy keeps two
+IDLE_MAX: Final = 32  # per container; with an idle timeout Caddy defaults to two
 DIAL_S: Final = 1
-STREAMS_H: Final = 24  # how long a WebSocket outlives the routes that it came by
-SHARED_FROM: Final = 100  # routes without options, on one port
-TRY_S: Final = 10  # as long as no container accepts a connection, such as between two of a kind
-_ACCESS: Final = "http.log.access"  # what Caddy calls its log of requests
-# The latency, which is empty without a response; the gRPC status, if there is one; who was asked.
+STREAMS_H: Final = 24  # how long a WebSocket outlives a configuration reload
+SHARED_FROM: Final = 100  # routes without options, on one port, that share a handler
+TRY_S: Final = 10  # retries while no container accepts, as during a replacement
+_ACCESS: Final = "http.log.access"  # Caddy's name for its access log
+# The latency (empty without a response), the gRPC status if any, and the upstream address.
 _UPSTREAM: Final = (
     "{http.reverse_proxy.upstream.latency} "
     "{http.response.header.Grpc-Status}{http.response.header.Trailer:Grpc-Status} "
@@ -50,7 +49,7 @@ CHALLENGE: Final = r"^/\.well-known/acme-challenge/([A-Za-z0-9_-]+)$"
 
 @dataclass(frozen=True, slots=True)
 class _ProxySettings:
-    """What all handlers of proxies have in common."""
+    """The settings that all reverse proxy handlers share."""
 
     resolver: str
     refresh_ms: int
@@ -60,23 +59,27 @@ class _ProxySettings:
 def caddy_config(
     told: IngressConfig, folder: str, resolver: str, *, keeps_streams: bool = False
 ) -> Json:
-    """Return what the proxy of a node is to do.
+    """Return the Caddy configuration of a node's proxy.
 
     Args:
-        told: What the leader says.
-        folder: Where the proxy's socket is, as it sees it.
-        resolver: Address of the node's name server.
-        keeps_streams: WebSockets outlive a change of routes. Caddy 2.6 refuses that.
+        told: The ingress configuration from the leader.
+        folder: The directory of the proxy's admin socket, as the proxy sees it.
+        resolver: Address of the node's DNS server.
+        keeps_streams: Keep WebSockets open across reloads. Caddy 2.6 rejects that.
     """
     refresh_ms = min(max(REFRESH_MIN_MS, len(told.targets)), REFRESH_MAX_MS)
     proxy = _ProxySettings(resolver, refresh_ms, keeps_streams)
-    https = _sorted(each for each in told.targets if each.route.scheme is IngressScheme.HTTPS)
-    http = _sorted(each for each in told.targets if each.route.scheme is IngressScheme.HTTP)
-    names = sorted({host for each in https for host in each.route.hosts})
-    challenges = [_challenges(names, told.thumbprint)] if names and told.thumbprint else []
-    to_https = [_sent_to(names, "https://{http.request.host}")] if names else []
-    in_clear = _routed(http, [*challenges, *_redirects(http, "http")], to_https, proxy)
-    over_tls = _routed(https, _redirects(https, "https"), [], proxy)
+    https = _sort_targets(
+        target for target in told.targets if target.route.scheme is IngressScheme.HTTPS
+    )
+    http = _sort_targets(
+        target for target in told.targets if target.route.scheme is IngressScheme.HTTP
+    )
+    names = sorted({host for target in https for host in target.route.hosts})
+    challenges = [_acme_route(names, told.thumbprint)] if names and told.thumbprint else []
+    to_https = [_redirect_route(names, "https://{http.request.host}")] if names else []
+    in_clear = _build_routes(http, [*challenges, *_redirects(http, "http")], to_https, proxy)
+    over_tls = _build_routes(https, _redirects(https, "https"), [], proxy)
     # Caddy is to get no certificates by itself.
     common: Json = {"automatic_https": {"disable": True}, "logs": {}}
     servers = {
@@ -89,10 +92,10 @@ def caddy_config(
         },
     }
     pairs = [
-        {"certificate": each.chain.decode(), "key": each.private_key.decode()}
-        for each in told.certificates
+        {"certificate": certificate.chain.decode(), "key": certificate.private_key.decode()}
+        for certificate in told.certificates
     ]
-    # Certificates name servers that Caddy would ask about each of them before it serves anybody.
+    # With OCSP stapling Caddy would query a server for each certificate before serving.
     tls: Json = {"certificates": {"load_pem": pairs}, "disable_ocsp_stapling": True}
     return {
         "admin": {
@@ -106,7 +109,7 @@ def caddy_config(
 
 
 def _logs(folder: str, *, has_access_log: bool) -> Json:
-    """Return the proxy's logs: what the daemon counts; if asked for all requests; other warnings.
+    """Return the proxy's logs: sampled requests, warnings and, optionally, an access log.
 
     Caddy 2.6 writes each request out for every log that has anything of its server, be it only
     errors. That costs a tenth of the whole request: only the log that is counted is always there,
@@ -115,7 +118,7 @@ def _logs(folder: str, *, has_access_log: bool) -> Json:
     counted = {
         "level": "INFO",
         "include": [_ACCESS],
-        "encoder": _without("request", "resp_headers", "size", "bytes_read"),
+        "encoder": _encoder_without("request", "resp_headers", "size", "bytes_read"),
         "sampling": {"interval": 10**9, "first": SAMPLED_FROM, "thereafter": SAMPLE_EVERY},
         "writer": {
             "output": "file",
@@ -131,23 +134,27 @@ def _logs(folder: str, *, has_access_log: bool) -> Json:
     return logs
 
 
-def _without(*fields: str) -> Json:
-    """Return how lines of a log are written without these fields."""
-    dropped = {each: {"filter": "delete"} for each in fields}
+def _encoder_without(*fields: str) -> Json:
+    """Return a log encoder that omits these fields."""
+    dropped = {name: {"filter": "delete"} for name in fields}
     return {"format": "filter", "wrap": {"format": "json"}, "fields": dropped}
 
 
-def _sorted(targets: Iterable[IngressTarget]) -> list[IngressTarget]:
+def _sort_targets(targets: Iterable[IngressTarget]) -> list[IngressTarget]:
     """Return targets in the order in which they are tried: exact names first, and longer paths."""
     return sorted(
         targets,
-        key=lambda each: (each.route.host[0] == "*", each.route.host, -len(each.route.path)),
+        key=lambda target: (
+            target.route.host[0] == "*",
+            target.route.host,
+            -len(target.route.path),
+        ),
     )
 
 
-def _challenges(names: list[str], thumbprint: str) -> Json:
-    """Return the route that proves to an ACME server that the cluster has these names."""
-    answer = {
+def _acme_route(names: list[str], thumbprint: str) -> Json:
+    """Return the route that answers ACME HTTP-01 challenges for these names."""
+    response = {
         "handler": "static_response",
         "headers": {"Content-Type": ["text/plain"]},
         "body": f"{{http.regexp.acme.1}}.{thumbprint}",
@@ -155,56 +162,56 @@ def _challenges(names: list[str], thumbprint: str) -> Json:
     pattern = {"name": "acme", "pattern": CHALLENGE}
     return {
         "match": [{"host": names, "path_regexp": pattern}],
-        "handle": [answer],
+        "handle": [response],
         "terminal": True,
     }
 
 
 def _redirects(targets: Iterable[IngressTarget], scheme: str) -> list[Json]:
-    """Return the routes of names that only lead to others."""
-    routes = (each.route for each in targets if each.route.redirect_from)
-    return [_sent_to([*each.redirect_from], f"{scheme}://{each.host}") for each in routes]
+    """Return the redirect routes for `redirect_from` host names."""
+    routes = (target.route for target in targets if target.route.redirect_from)
+    return [_redirect_route([*route.redirect_from], f"{scheme}://{route.host}") for route in routes]
 
 
-def _sent_to(names: list[str], where: str) -> Json:
-    """Return the route that sends clients elsewhere, for the same path and query."""
-    answer = {
+def _redirect_route(names: list[str], where: str) -> Json:
+    """Return a route that redirects these hosts, keeping the path and query."""
+    response = {
         "handler": "static_response",
         "status_code": 308,
         "headers": {"Location": [f"{where}{{http.request.uri}}"]},
     }
-    return {"match": [{"host": names}], "handle": [answer], "terminal": True}
+    return {"match": [{"host": names}], "handle": [response], "terminal": True}
 
 
-def _options(route: IngressRoute) -> list[Json]:
-    """Return what is done to requests and answers around the service."""
-    found: list[Json] = []
+def _option_handlers(route: IngressRoute) -> list[Json]:
+    """Return the middleware handlers for a route's options."""
+    handlers: list[Json] = []
     if route.headers:
         values = {name: [value] for name, value in route.headers}
-        found.append({"handler": "headers", "response": {"set": values, "deferred": True}})
+        handlers.append({"handler": "headers", "response": {"set": values, "deferred": True}})
     if route.users:
         accounts = [
             {"username": name, "password": base64.b64encode(password.encode()).decode()}
             for name, password in route.users
         ]
         basic = {"hash": {"algorithm": "bcrypt"}, "accounts": accounts, "hash_cache": {}}
-        found.append({"handler": "authentication", "providers": {"http_basic": basic}})
+        handlers.append({"handler": "authentication", "providers": {"http_basic": basic}})
     if route.body_bytes_max:
-        found.append({"handler": "request_body", "max_size": route.body_bytes_max})
+        handlers.append({"handler": "request_body", "max_size": route.body_bytes_max})
     if route.compress:
         encodings: Json = {"zstd": {}, "gzip": {}}
-        found.append({"handler": "encode", "encodings": encodings, "prefer": [*encodings]})
+        handlers.append({"handler": "encode", "encodings": encodings, "prefer": [*encodings]})
     if route.strip_path and route.path:
-        found.append({"handler": "rewrite", "strip_path_prefix": route.path})
-    return found
+        handlers.append({"handler": "rewrite", "strip_path_prefix": route.path})
+    return handlers
 
 
-def _duration(time_s: float) -> str:
-    """Return a time as Caddy reads it, which knows no exponents."""
+def _format_duration(time_s: float) -> str:
+    """Format a duration for Caddy, which accepts no exponents."""
     return f"{math.ceil(time_s * 1_000)}ms"
 
 
-def _routed(
+def _build_routes(
     targets: list[IngressTarget], before: list[Json], after: list[Json], proxy: _ProxySettings
 ) -> list[Json]:
     """Return a server's routes, of which the first that matches counts.
@@ -212,31 +219,42 @@ def _routed(
     A proxy's handler costs Caddy half a millisecond at each change of any route. Where there are
     many, those without options share one: they set variables, and what comes last reads them.
     """
-    plain = [each for each in targets if each.vip and not _has_options(each.route)]
+    plain = [target for target in targets if target.vip and not _has_options(target.route)]
     shared = set(map(id, plain if len(plain) >= SHARED_FROM else ()))
-    found = [*before]
-    for each in targets:
-        if id(each) in shared:
-            values = {"to": _name(each), "port": str(each.route.port), "vip": each.vip}
-            values["tag"] = route_tag(each)
-            found.append({"match": [_match(each.route)], "handle": [{"handler": "vars", **values}]})
+    routes = [*before]
+    for target in targets:
+        if id(target) in shared:
+            values = {
+                "to": _upstream_name(target),
+                "port": str(target.route.port),
+                "vip": target.vip,
+            }
+            values["tag"] = route_tag(target)
+            routes.append(
+                {"match": [_match(target.route)], "handle": [{"handler": "vars", **values}]}
+            )
         else:
-            found.append(_proxied(each, proxy))
-    found += [*after, {"handle": [{"handler": "static_response", "status_code": 404}]}]
+            routes.append(_proxy_route(target, proxy))
+    routes += [*after, {"handle": [{"handler": "static_response", "status_code": 404}]}]
     if shared:
-        for item in found:
+        for item in routes:
             item["group"] = "route"  # the first one counts, also where it passes requests on
-        name, port, vip = (f"{{http.vars.{each}}}" for each in ("to", "port", "vip"))
+        name, port, vip = (f"{{http.vars.{variable}}}" for variable in ("to", "port", "vip"))
         random = {"policy": "random"}
-        found.append(
-            {"handle": [_tag("{http.vars.tag}"), _handler(name, port, vip, random, proxy)]}
+        routes.append(
+            {
+                "handle": [
+                    _log_tag_handler("{http.vars.tag}"),
+                    _proxy_handler(name, port, vip, random, proxy),
+                ]
+            }
         )
-    return found
+    return routes
 
 
 def _has_options(route: IngressRoute) -> bool:
     """Return whether a route has a handler of its own."""
-    return bool(_options(route) or route.sticky or route.grpc or route.timeout_s)
+    return bool(_option_handlers(route) or route.sticky or route.grpc or route.timeout_s)
 
 
 def _match(route: IngressRoute) -> Json:
@@ -246,13 +264,13 @@ def _match(route: IngressRoute) -> Json:
     return match
 
 
-def _name(target: IngressTarget) -> str:
-    """Return what the name server is asked for a service's containers."""
+def _upstream_name(target: IngressTarget) -> str:
+    """Return the DNS name that resolves to a service's containers."""
     service = target.service
     return f"{TASKS}.{dns_label(service.service)}.{service.project}.{ZONE}."
 
 
-def _tag(tag: str) -> Json:
+def _log_tag_handler(tag: str) -> Json:
     """Return the handler that names the route and who answered in the log of requests.
 
     That log has no other field that a route may fill in Caddy 2.6.
@@ -265,22 +283,22 @@ def _tag(tag: str) -> Json:
     }
 
 
-def _proxied(target: IngressTarget, proxy: _ProxySettings) -> Json:
+def _proxy_route(target: IngressTarget, proxy: _ProxySettings) -> Json:
     """Return the route to one service, with a handler of its own."""
     route, service = target.route, target.service
     cookie = f"replica-{service.project}-{service.service}"
     policy = {"policy": "cookie", "name": cookie} if route.sticky else {"policy": "random"}
-    handler = _handler(_name(target), str(route.port), target.vip, policy, proxy)
+    handler = _proxy_handler(_upstream_name(target), str(route.port), target.vip, policy, proxy)
     if route.grpc:
         handler["transport"]["versions"] = ["h2c", "2"]
     if route.timeout_s:
-        handler["transport"]["response_header_timeout"] = _duration(route.timeout_s)
-    handlers = [_tag(route_tag(target)), *_options(route), handler]
+        handler["transport"]["response_header_timeout"] = _format_duration(route.timeout_s)
+    handlers = [_log_tag_handler(route_tag(target)), *_option_handlers(route), handler]
     return {"match": [_match(route)], "handle": handlers, "terminal": True}
 
 
-def _handler(name: str, port: str, vip: str, policy: Json, proxy: _ProxySettings) -> Json:
-    """Return the handler that passes requests to the containers that a name stands for."""
+def _proxy_handler(name: str, port: str, vip: str, policy: Json, proxy: _ProxySettings) -> Json:
+    """Return the handler that proxies requests to the containers that a name resolves to."""
     return {
         "handler": "reverse_proxy",
         "dynamic_upstreams": {

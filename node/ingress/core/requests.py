@@ -1,9 +1,8 @@
-"""Counts what the node's proxy has answered, from its log of requests.
+"""Counts the ingress proxy's requests, errors and latencies from its sampled access log.
 
-Each line names the route and the address that was asked last, and how that responded.
-Caddy writes the first `SAMPLED_FROM`
-lines of a second, and of the others each `SAMPLE_EVERY`th, separately for requests that failed and
-those that did not: a line then stands for so many requests.
+Each line names the route, the last upstream address tried, and its response. Caddy logs the first
+`SAMPLED_FROM` requests of each second and then every `SAMPLE_EVERY`th, separately for failed and
+successful ones; such a line counts for that many requests.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ __all__ = ["ENTRIES_MAX", "SAMPLED_FROM", "SAMPLE_EVERY", "RequestCounter", "rou
 
 SAMPLED_FROM: Final = 500
 SAMPLE_EVERY: Final = 20
-ENTRIES_MAX: Final = 10_000  # pairs of route and task; those that were asked least lately go first
+ENTRIES_MAX: Final = 10_000  # (route, task) pairs; the least recently used are evicted
 
 # UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS
 _GRPC_SERVER_FAULTS: Final = frozenset({"2", "4", "12", "13", "14", "15"})
@@ -82,10 +81,10 @@ class RequestCounter:
         *lines, self._rest = (self._rest + data).split(b"\n")
         for line in lines:
             try:
-                said = json.loads(line)
-                weight = self._weight(str(said["level"]), float(said["ts"]))
-                name, url, *details, upstream = str(said["user_id"]).split(" ")
-                status, took_s = int(said["status"]), float(said["duration"])
+                record = json.loads(line)
+                weight = self._weight(str(record["level"]), float(record["ts"]))
+                name, url, *details, upstream = str(record["user_id"]).split(" ")
+                status, took_s = int(record["status"]), float(record["duration"])
             except (ValueError, LookupError, TypeError):
                 continue  # of no route, or cut off when the file was full
             project, _, service = name.partition("/")
@@ -94,7 +93,7 @@ class RequestCounter:
             self._add(RouteRequests(key, url, task_id), weight, _outcome(status, details), took_s)
 
     def _weight(self, level: str, at_s: float) -> int:
-        """Return for how many requests a line stands."""
+        """Return how many requests a log line represents."""
         since_s, lines = self._seconds.get(level, (0.0, 0))
         if not since_s <= at_s < since_s + 1.0:
             since_s, lines = at_s, 0

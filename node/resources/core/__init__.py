@@ -1,1 +1,1 @@
-"""Interprets measurements of the machine. Pure."""
+"""Pure logic that turns host measurements into capacity, usage and faults."""

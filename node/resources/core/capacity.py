@@ -1,4 +1,4 @@
-"""Computes capacity, usage and disk faults from readings of the machine. Pure."""
+"""Computes a node's capacity, resource usage and disk faults from host measurements."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class DiskReading:
 
 @dataclass(frozen=True, slots=True)
 class MachineReading:
-    """The machine's counters at one moment.
+    """A snapshot of the host's counters.
 
     Attributes:
         at_s: When, monotonic.
@@ -101,7 +101,7 @@ def capacity_of(
     tasks_max: int,
     gpus: tuple[Gpu, ...] = (),
 ) -> NodeCapacity:
-    """Return the machine's capacity for tasks."""
+    """Return the host's capacity for tasks: its total minus the system reserve."""
     return NodeCapacity(
         cpu_millis=max(0, reading.cpus * 1000 - reserve.cpu_millis),
         memory_bytes=max(0, reading.memory_total_bytes - reserve.memory_bytes),
@@ -126,10 +126,10 @@ def usage_of(before: MachineReading | None, now: MachineReading) -> NodeUsage:
         cpu_millis = round(1000 * busy_s / (now.at_s - before.at_s))
     disk = now.engine_disk
     return NodeUsage(
-        cpu_millis=_rounded(min(cpu_millis, now.cpus * 1000), _ROUND_CPU_MILLIS),
-        memory_bytes=_rounded(now.memory_total_bytes - now.memory_available_bytes, _ROUND_BYTES),
-        disk_bytes=_rounded(disk.total_bytes - disk.free_bytes, _ROUND_BYTES),
-        inodes_free=_rounded(disk.inodes_free, 1000),
+        cpu_millis=_round_to(min(cpu_millis, now.cpus * 1000), _ROUND_CPU_MILLIS),
+        memory_bytes=_round_to(now.memory_total_bytes - now.memory_available_bytes, _ROUND_BYTES),
+        disk_bytes=_round_to(disk.total_bytes - disk.free_bytes, _ROUND_BYTES),
+        inodes_free=_round_to(disk.inodes_free, 1000),
         pids=now.pids,
         cpu_pressure_millis=now.cpu_pressure_millis,
         memory_pressure_millis=now.memory_pressure_millis,
@@ -138,7 +138,7 @@ def usage_of(before: MachineReading | None, now: MachineReading) -> NodeUsage:
     )
 
 
-def _rounded(value: int, step: int) -> int:
+def _round_to(value: int, step: int) -> int:
     return round(value / step) * step
 
 

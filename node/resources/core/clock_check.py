@@ -1,4 +1,4 @@
-"""Estimates the offset between this machine's clock and the scheduler's, for a fault. Pure.
+"""Estimates the clock skew between this host and the scheduler, to report it as a fault.
 
 No decision depends on it: durations are measured on the monotonic clock. But logs of several nodes
 are merged by wall-clock time, and certificates have dates.
@@ -18,7 +18,7 @@ __all__ = ["OFF_MAX_S", "WAY_MAX_S", "ClockCheck"]
 OFF_MAX_S: Final = 2.0  # tolerated offset; NTP keeps it far below
 WAY_MAX_S: Final = 2.0  # assumed limit for the delay of a message that is not an answer
 _SET_BACK_S: Final = 60.0  # no message is this late: the scheduler's clock was corrected
-_MESSAGES_KEPT: Final = 8
+_SAMPLES_MAX: Final = 8
 
 
 class ClockCheck:
@@ -27,11 +27,11 @@ class ClockCheck:
     def __init__(self) -> None:
         """Start without messages."""
         # (their wall clock minus our monotonic one, the longest possible delay of the message)
-        self._heard: deque[tuple[float, float]] = deque(maxlen=_MESSAGES_KEPT)
+        self._samples: deque[tuple[float, float]] = deque(maxlen=_SAMPLES_MAX)
 
     def forget(self) -> None:
         """Drop all messages: the next ones come from another scheduler."""
-        self._heard.clear()
+        self._samples.clear()
 
     def heard(self, sent_unix_s: float, at_s: float, asked_at_s: float | None = None) -> None:
         """Record the sending time of a message.
@@ -42,10 +42,10 @@ class ClockCheck:
             asked_at_s: When it was requested; None: it is not an answer.
         """
         if sent_unix_s > 0:
-            way_max_s = WAY_MAX_S if asked_at_s is None else at_s - asked_at_s
-            if self._heard and sent_unix_s - at_s < max(self._heard)[0] - _SET_BACK_S:
-                self._heard.clear()
-            self._heard.append((sent_unix_s - at_s, way_max_s))
+            transit_max_s = WAY_MAX_S if asked_at_s is None else at_s - asked_at_s
+            if self._samples and sent_unix_s - at_s < max(self._samples)[0] - _SET_BACK_S:
+                self._samples.clear()
+            self._samples.append((sent_unix_s - at_s, transit_max_s))
 
     def off_s(self, at_s: float, unix_s: float) -> float:
         """Return by how much our clock is at least ahead (below 0: behind); 0: within tolerance.
@@ -54,17 +54,17 @@ class ClockCheck:
             at_s: Now, on our monotonic clock.
             unix_s: Now, on our wall clock.
         """
-        if not self._heard:
+        if not self._samples:
             return 0.0
-        theirs, way_max_s = max(self._heard)
-        most_s = unix_s - at_s - theirs
-        least_s = most_s - way_max_s
+        scheduler_offset_s, transit_max_s = max(self._samples)
+        most_s = unix_s - at_s - scheduler_offset_s
+        least_s = most_s - transit_max_s
         if least_s > OFF_MAX_S:
             return least_s
         return most_s if most_s < -OFF_MAX_S else 0.0
 
     def fault(self, at_s: float, unix_s: float) -> str:
-        """Return the fault's message for people; empty: the clock is right."""
+        """Return the fault message, or an empty string if the clock is right."""
         off_s = self.off_s(at_s, unix_s)
         if off_s == 0.0:
             return ""

@@ -1,8 +1,8 @@
-"""Finds the network file systems among a machine's mounts. Pure.
+"""Finds the network file systems (NFS, CIFS, Ceph …) in /proc/self/mountinfo.
 
-Two nodes that have mounted the same export at the same place have the same data there. The kernel
-lists mounts that others hide as well, and local ones may lie below a network one: a path belongs to
-what is seen there.
+Two nodes that mount the same export at the same path have the same data there. The kernel also
+lists shadowed mounts, and local mounts may lie below a network one, so a path belongs to the mount
+that is visible at it.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ _KINDS: Final = frozenset(
         "smb3",
     }
 )  # fmt: skip
-"""Types whose source names the data, whoever mounts it."""
+"""File system types whose source identifies the data, regardless of the client."""
 
-# A server that each machine calls its own is another one on each. Of Gluster it is the same pool.
-_OWN_SERVER: Final = re.compile(r"(//|.*@)?(localhost|127\.[\d.]+|\[?::1\]?)([:/]|$)")
+# A localhost server is a different one on each host. With Gluster it is the same pool.
+_LOCAL_SERVER: Final = re.compile(r"(//|.*@)?(localhost|127\.[\d.]+|\[?::1\]?)([:/]|$)")
 _ESCAPE: Final = re.compile(r"\\([0-7]{3})")
 
 
@@ -53,70 +53,76 @@ def network_mounts(mountinfo: str) -> tuple[NetworkMount, ...]:
     """
     if not any(f" - {kind} " in mountinfo for kind in _KINDS):
         return ()
-    mounts = {each.number: each for line in mountinfo.splitlines() if (each := _read(line))}
+    mounts = {
+        parsed.number: parsed for line in mountinfo.splitlines() if (parsed := _parse_line(line))
+    }
     below: dict[str, list[_Mount]] = {}
     for mount in mounts.values():
         if mount.parent != mount.number:
             below.setdefault(mount.parent, []).append(mount)
-    seen = [each for each in mounts.values() if _seen_at(each.path, mounts, below) is each]
-    seen.sort(key=lambda each: each.path)
-    found: list[NetworkMount] = []
+    visible = [
+        candidate
+        for candidate in mounts.values()
+        if _find_visible_mount(candidate.path, mounts, below) is candidate
+    ]
+    visible.sort(key=lambda entry: entry.path)
+    reported: list[NetworkMount] = []
     outermost = ""
-    for mount in seen:
+    for mount in visible:
         if not _export(mount) or (outermost and _is_below(mount.path, outermost)):
             continue
         outermost = mount.path
         part = [
-            NetworkMount(each.path, _export(each))
-            for each in seen
-            if _is_below(each.path, outermost)
+            NetworkMount(nested.path, _export(nested))
+            for nested in visible
+            if _is_below(nested.path, outermost)
         ]
-        is_short = all(max(len(each.path), len(each.export)) <= _TEXT_MAX for each in part)
-        if is_short and len(found) + len(part) <= MOUNTS_MAX:
-            found += part
-    return tuple(found)
+        is_short = all(max(len(nested.path), len(nested.export)) <= _TEXT_MAX for nested in part)
+        if is_short and len(reported) + len(part) <= MOUNTS_MAX:
+            reported += part
+    return tuple(reported)
 
 
-def _read(line: str) -> _Mount | None:
-    """Return a line's mount; None if it is none."""
+def _parse_line(line: str) -> _Mount | None:
+    """Parse a mountinfo line; return None if it is malformed."""
     place, _, kind = line.partition(" - ")
     before, after = place.split(" "), kind.split(" ")
     if len(before) < 5 or len(after) < 2:
         return None
     number, parent, _, root, path = before[:5]
-    return _Mount(number, parent, _plain(root), _plain(path), after[0], _plain(after[1]))
+    return _Mount(number, parent, _unescape(root), _unescape(path), after[0], _unescape(after[1]))
 
 
-def _plain(text: str) -> str:
+def _unescape(text: str) -> str:
     """Return a text without the kernel's escapes of spaces and the like."""
-    return _ESCAPE.sub(lambda found: chr(int(found[1], 8)), text)
+    return _ESCAPE.sub(lambda match: chr(int(match[1], 8)), text)
 
 
-def _seen_at(
+def _find_visible_mount(
     path: str, mounts: Mapping[str, _Mount], below: Mapping[str, list[_Mount]]
 ) -> _Mount | None:
-    """Return the mount that a path leads to: from the root on, the first one on the way counts."""
+    """Return the mount that is visible at a path, by descending from the root."""
     here = next(
         (
-            each
-            for each in mounts.values()
-            if each.parent not in mounts or each.parent == each.number
+            mount
+            for mount in mounts.values()
+            if mount.parent not in mounts or mount.parent == mount.number
         ),
         None,
     )
     while here is not None:
-        ways = [each for each in below.get(here.number, ()) if _is_below(path, each.path)]
-        if not ways:
+        candidates = [child for child in below.get(here.number, ()) if _is_below(path, child.path)]
+        if not candidates:
             return here
-        here = min(ways, key=lambda each: len(each.path))
+        here = min(candidates, key=lambda child: len(child.path))
     return None
 
 
 def _export(mount: _Mount) -> str:
-    """Return the name of a mount's data; empty: it is this machine's own."""
+    """Return the identifier of a mount's shared data; empty if it is local."""
     if mount.kind not in _KINDS:
         return ""
-    if mount.kind != "fuse.glusterfs" and _OWN_SERVER.match(mount.source):
+    if mount.kind != "fuse.glusterfs" and _LOCAL_SERVER.match(mount.source):
         return ""
     root = "" if mount.root == "/" else mount.root
     return f"{mount.kind} {mount.source.rstrip('/')}{root}"

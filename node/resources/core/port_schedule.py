@@ -1,4 +1,4 @@
-"""Decides when the listening ports of containers are read. Pure.
+"""Schedules when to poll each container's listening ports.
 
 One read walks the kernel's table of all TCP sockets, which takes milliseconds. Ports change mostly
 while a program starts, so they are read less often as a container gets older.

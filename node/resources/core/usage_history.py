@@ -1,6 +1,6 @@
-"""Keeps what the machine and its slots used in the last hour, an average a minute. Pure.
+"""Keeps the last hour of resource usage for the host and each replica, as per-minute averages.
 
-A slot takes about 1 kB: 60 times five numbers of 16 bits, exact to a thousandth.
+A replica slot takes about 1 kB: 60 times five 16-bit numbers, accurate to a thousandth.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ __all__ = ["SLOTS_MAX", "STEPS_MAX", "STEP_S", "RecentUsage", "Used"]
 STEP_S: Final = 60.0
 STEPS_MAX: Final = 60
 SLOTS_MAX: Final = 1_016  # twice the tasks of a node: the last of an hour's deployments and jobs
-_DIGITS: Final = 11  # binary ones that are kept of a number; the rest of the 16 count its zeros
+_MANTISSA_BITS: Final = 11  # mantissa bits; the rest of the 16 are the exponent
 
 
 class Used(NamedTuple):
-    """What is used now, in the units of `UsageSeries`."""
+    """One usage sample, in the units of `UsageSeries`."""
 
     cpu_millis: int = 0
     memory_bytes: int = 0
@@ -31,10 +31,10 @@ class Used(NamedTuple):
 
     def with_(self, other: Used) -> Used:
         """Return the sum of both."""
-        return Used(*(own + its for own, its in zip(self, other, strict=True)))
+        return Used(*(left + right for left, right in zip(self, other, strict=True)))
 
 
-_NUMBERS: Final = len(Used._fields)
+_FIELD_COUNT: Final = len(Used._fields)
 
 
 class RecentUsage:
@@ -42,7 +42,7 @@ class RecentUsage:
 
     def __init__(self) -> None:
         """Know nothing yet."""
-        self._machine = _ring()
+        self._host_ring = _new_ring()
         self._slots: dict[SlotKey, array[int]] = {}
         self._steps = 0  # that have ended
         self._begun_s: float | None = None
@@ -63,12 +63,12 @@ class RecentUsage:
             self._end_step()
             self._begun_s += STEP_S
         self._samples += 1
-        whole = self._add(None, machine)
+        host_sums = self._add(None, machine)
         for key, used in slots.items():
             self._add(key, used)
-            whole[2] += used[2]
-            whole[3] += used[3]
-            whole[4] += used[4]
+            host_sums[2] += used[2]
+            host_sums[3] += used[3]
+            host_sums[4] += used[4]
 
     def _add(self, key: SlotKey | None, used: Used) -> array[int]:
         """Add to the sums of this minute, and return them; 500 slots take less than 1 ms."""
@@ -85,16 +85,18 @@ class RecentUsage:
 
     def _end_step(self) -> None:
         """Put the averages of the last minute into the rings; forget slots without any."""
-        at = self._steps % STEPS_MAX * _NUMBERS
+        at = self._steps % STEPS_MAX * _FIELD_COUNT
         self._steps += 1
         averages = self._averages()
         for key in averages.keys() - self._slots.keys() - {None}:
             assert key is not None
-            self._slots[key] = _ring()
-        none = array("H", bytes(2 * _NUMBERS))
-        for key, ring in ((None, self._machine), *self._slots.items()):
+            self._slots[key] = _new_ring()
+        none = array("H", bytes(2 * _FIELD_COUNT))
+        for key, ring in ((None, self._host_ring), *self._slots.items()):
             used = averages.get(key)
-            ring[at : at + _NUMBERS] = none if used is None else array("H", map(_packed, used))
+            ring[at : at + _FIELD_COUNT] = (
+                none if used is None else array("H", map(_encode_float16, used))
+            )
         idle = [key for key, ring in self._slots.items() if key not in averages]
         spare = len(self._slots) - SLOTS_MAX
         for number, key in enumerate(idle):
@@ -122,30 +124,32 @@ class RecentUsage:
             SlotUsage(key, self._series(self._slots.get(key), now.get(key)))
             for key in sorted(asked)
         )
-        return UsageHistory(STEP_S, self._series(self._machine, now.get(None)), slots)
+        return UsageHistory(STEP_S, self._series(self._host_ring, now.get(None)), slots)
 
     def _series(self, ring: array[int] | None, now: Used | None) -> UsageSeries:
         """Return what a ring has, the oldest first, and the minute that has not ended."""
         count = min(self._steps, STEPS_MAX - 1)
-        ring = ring or _ring()
+        ring = ring or _new_ring()
         columns = []
-        for number in range(_NUMBERS):
+        for number in range(_FIELD_COUNT):
             places = range(self._steps - count, self._steps)
-            column = [_unpacked(ring[at % STEPS_MAX * _NUMBERS + number]) for at in places]
+            column = [
+                _decode_float16(ring[at % STEPS_MAX * _FIELD_COUNT + number]) for at in places
+            ]
             columns.append((*column, now[number] if now else 0))
         return UsageSeries(*columns)
 
 
-def _ring() -> array[int]:
-    return array("H", bytes(2 * STEPS_MAX * _NUMBERS))
+def _new_ring() -> array[int]:
+    return array("H", bytes(2 * STEPS_MAX * _FIELD_COUNT))
 
 
-def _packed(number: int) -> int:
-    """Return a number in 16 bits, without its last digits if it is large; at most 4 * 10**12."""
+def _encode_float16(number: int) -> int:
+    """Encode a number as 16 bits of mantissa and exponent; at most 4 * 10**12."""
     number = max(0, number)  # a kernel's counters may go back a little
-    zeros = max(0, number.bit_length() - _DIGITS)
-    return min(0xFFFF, zeros << _DIGITS | number >> zeros)
+    zeros = max(0, number.bit_length() - _MANTISSA_BITS)
+    return min(0xFFFF, zeros << _MANTISSA_BITS | number >> zeros)
 
 
-def _unpacked(packed: int) -> int:
-    return (packed & (1 << _DIGITS) - 1) << (packed >> _DIGITS)
+def _decode_float16(packed: int) -> int:
+    return (packed & (1 << _MANTISSA_BITS) - 1) << (packed >> _MANTISSA_BITS)

@@ -267,7 +267,7 @@ def _nat_chains(layout: Layout) -> list[str]:
         "ip daddr . meta l4proto . th dport vmap @ats",
         f"fib daddr type local ip daddr != {layout.gateway} meta l4proto . th dport vmap @pubs",
     ]
-    dray_devices = f'{{ "{BRIDGE}", "{TUNNEL}" }}'
+    devices = f'{{ "{BRIDGE}", "{TUNNEL}" }}'
     return [
         "chain balance {",
         "ip daddr vmap @vips",
@@ -300,8 +300,8 @@ def _nat_chains(layout: Layout) -> list[str]:
         # Replies must come back through this node, which has the translation.
         f'oifname "{TUNNEL}" ip saddr != {layout.range_cidr} snat to {layout.gateway}',
         f'oifname "{TUNNEL}" ct status dnat {_is_published(layout)} snat to {layout.gateway}',
-        f"oifname {dray_devices} ip saddr 127.0.0.0/8 snat to {layout.gateway}",
-        f"ip saddr {layout.subnet} oifname != {dray_devices} ip daddr != {layout.range_cidr} masquerade",
+        f"oifname {devices} ip saddr 127.0.0.0/8 snat to {layout.gateway}",
+        f"ip saddr {layout.subnet} oifname != {devices} ip daddr != {layout.range_cidr} masquerade",
         "}",
     ]
 
