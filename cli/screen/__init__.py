@@ -1,1 +1,1 @@
-"""How output gets onto the terminal: tables, progress, full-screen views."""
+"""Renders command output on the terminal: tables, progress displays and interactive sessions."""

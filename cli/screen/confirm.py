@@ -1,4 +1,4 @@
-"""Asks whoever sits at a terminal whether to go on."""
+"""Asks the user a yes/no question on the terminal."""
 
 from __future__ import annotations
 

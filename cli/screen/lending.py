@@ -1,4 +1,4 @@
-"""Lends the terminal of a full screen to a command of dray."""
+"""Runs a dray command in the terminal while the full-screen TUI is suspended."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ __all__ = ["lent"]
 
 
 async def lent(arguments: Sequence[str], access: Sequence[str]) -> None:
-    """Run a command in this terminal, and wait until its output has been read.
+    """Run a command in this terminal, then wait for the user to press Enter.
 
     Args:
         arguments: The command line after `dray`.
-        access: Flags that lead to the cluster; they are not shown.
+        access: The flags that select the cluster; they are not displayed.
     """
     print(f"$ dray {shlex.join(arguments)}", flush=True)
     command = (sys.executable, "-P", "-m", "dray.cli", *access, *arguments)
-    before = signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C ends the command alone
+    old_handler = signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C stops only the child
     try:
         process = await asyncio.create_subprocess_exec(*command)
         await process.wait()
         with contextlib.suppress(EOFError):
             await asyncio.to_thread(input, "\nPress Enter to return to the screen. ")
     finally:
-        signal.signal(signal.SIGINT, before)
+        signal.signal(signal.SIGINT, old_handler)

@@ -1,4 +1,4 @@
-"""Progress of a long command: lines in a pipe, a live block on a terminal."""
+"""Displays a rollout's progress: a live block on a terminal, plain lines otherwise."""
 
 from __future__ import annotations
 
@@ -18,19 +18,18 @@ __all__ = ["fitting", "shown_progress", "standing_parts"]
 
 BAR_COLUMNS: Final = 10
 REDRAWS_PER_S: Final = 8
-NOTE_LINES_MAX: Final = 2  # below one service while the block is live; all of them at its end
-ROWS_BESIDE: Final = 4  # the footer, how many services are left out, and two lines of the shell
+NOTE_LINES_MAX: Final = 2  # per service while live; the final frame shows all
+ROWS_BESIDE: Final = 4  # the footer, the "and N more" line, and two lines for the shell
 _INDENT: Final = "    "
 _FOOTER: Final = "Ctrl-C stops waiting; the cluster continues"
 
 
 @contextlib.contextmanager
 def shown_progress(context: Context, progress: Progress) -> Iterator[Callable[[list[str]], None]]:
-    """Give the function that is called with the lines of every change.
+    """Yield the callback that receives the lines of every change.
 
-    On a terminal each service has a line that is drawn again in place, with what it waits for
-    below, and all of it stays as it was at the end; elsewhere the lines are written one after the
-    other.
+    On a terminal each service has a line that is redrawn in place, with its problems below, and the
+    final frame stays on screen. Otherwise the lines are written one after the other.
     """
     if not context.err.isatty():
         yield lambda lines: context.err.writelines(f"{line}\n" for line in lines)
@@ -50,7 +49,7 @@ def shown_progress(context: Context, progress: Progress) -> Iterator[Callable[[l
     def draw() -> RenderableType:
         passed_s = None if is_over else clock.monotonic_s() - began_s
         size = (console.width, console.height)
-        return _block(progress.standings(), spinner, size, clock.unix_s(), passed_s)
+        return _render_block(progress.standings(), spinner, size, clock.unix_s(), passed_s)
 
     with Live(console=console, get_renderable=draw, refresh_per_second=REDRAWS_PER_S) as live:
         try:
@@ -74,30 +73,32 @@ def standing_parts(standing: Standing, now_unix_s: float) -> tuple[str, str, str
 def fitting(
     found: Sequence[Standing], columns: int, rows_max: int, note_lines_max: int
 ) -> tuple[list[tuple[Standing, list[str]]], int]:
-    """Return the services that fit, with the lines below each, and how many are left out.
+    """Return the services that fit, each with its note lines, and how many are omitted.
 
-    Services that are done make room for the others.
+    Converged services are omitted first.
 
     Args:
-        found: All of them, in order.
-        columns: Width of the terminal.
-        rows_max: Height that they may take.
-        note_lines_max: Lines below one service.
+        found: All services, in order.
+        columns: The terminal's width.
+        rows_max: The available height.
+        note_lines_max: The maximum number of note lines per service.
     """
-    notes = {each.service: _notes(each, columns)[:note_lines_max] for each in found}
+    notes = {
+        standing.service: _wrap_problems(standing, columns)[:note_lines_max] for standing in found
+    }
     shown: set[str] = set()
     rows = 0
-    for each in sorted(found, key=lambda each: each.outcome.name == "CONVERGED"):
-        rows += 1 + len(notes[each.service])
+    for standing in sorted(found, key=lambda standing: standing.outcome.name == "CONVERGED"):
+        rows += 1 + len(notes[standing.service])
         if rows > rows_max and shown:
             break
-        shown.add(each.service)
-    kept = [(each, notes[each.service]) for each in found if each.service in shown]
+        shown.add(standing.service)
+    kept = [(standing, notes[standing.service]) for standing in found if standing.service in shown]
     return kept, len(found) - len(kept)
 
 
-def _notes(standing: Standing, columns: int) -> list[str]:
-    """Return what keeps a service from going on, folded to the width."""
+def _wrap_problems(standing: Standing, columns: int) -> list[str]:
+    """Return a service's problems, wrapped to the width."""
     width = max(columns - 1, 2 * len(_INDENT))
     return [
         line
@@ -108,35 +109,35 @@ def _notes(standing: Standing, columns: int) -> list[str]:
     ]
 
 
-def _block(
-    found: Sequence[Standing],
+def _render_block(
+    standings: Sequence[Standing],
     spinner: RenderableType,
     size: tuple[int, int],
     now_unix_s: float,
     passed_s: float | None,
 ) -> RenderableType:
-    """Return the whole block; `passed_s` is None at the end, when nothing moves any more."""
+    """Render the progress block; `passed_s` is None for the final frame."""
     from rich.table import Table
     from rich.text import Text
 
     columns, lines = size
     is_over = passed_s is None
-    limit = len(found) + lines if is_over else NOTE_LINES_MAX
-    kept, left_out = fitting(found, columns, max(1, lines - ROWS_BESIDE), limit)
-    parts = [standing_parts(each, now_unix_s) for each, _ in kept]
-    widths = [max((len(part[at]) for part in parts), default=0) for at in range(3)]
+    limit = len(standings) + lines if is_over else NOTE_LINES_MAX
+    kept, left_out = fitting(standings, columns, max(1, lines - ROWS_BESIDE), limit)
+    parts = [standing_parts(standing, now_unix_s) for standing, _ in kept]
+    widths = [max((len(part[column]) for part in parts), default=0) for column in range(3)]
     table = Table.grid(padding=(0, 1, 0, 0))
     table.add_column(width=1)
     table.add_column(no_wrap=True, overflow="ellipsis")
-    for (each, notes), (service, bar, count, text) in zip(kept, parts, strict=True):
-        style = _STYLES[each.outcome.name]
-        is_moving = each.outcome.name == "PENDING" and not is_over
+    for (standing, notes), (service, bar, count, text) in zip(kept, parts, strict=True):
+        style = _STYLES[standing.outcome.name]
+        is_moving = standing.outcome.name == "PENDING" and not is_over
         line = Text.assemble(
             (service.ljust(widths[0]), "bold"),
             ("  " + bar, style),
             f"  {count.ljust(widths[2])}  {text}",
         )
-        table.add_row(spinner if is_moving else Text(_MARKS[each.outcome.name], style), line)
+        table.add_row(spinner if is_moving else Text(_MARKS[standing.outcome.name], style), line)
         for note in notes:
             table.add_row("", Text(note[2:], "yellow"))
     if left_out:

@@ -1,4 +1,4 @@
-"""Prints a view: as a table, JSON or plain text."""
+"""Prints a command's result as a table, JSON or YAML."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 
 __all__ = ["PIPE_WIDTH", "grid", "show", "show_plain", "write_table"]
 
-# Columns of what is not a terminal: nothing is folded or cut for a program that reads it.
+# The width used for pipes, so that nothing is wrapped or cut for a program.
 PIPE_WIDTH: Final = 10_000
-_WIDTH_DEFAULT: Final = 80  # of a terminal that does not tell
+_WIDTH_DEFAULT: Final = 80  # for a terminal that reports no size
 _PLAIN_TERMINALS: Final = ("dumb", "unknown")
 _NO_VARIABLES: Final[Mapping[str, str]] = {}
 _INDENT: Final = "    "
 # Bell, backspace and vertical movements, which rich takes out of what it prints as well.
-_NOT_PRINTED: Final = dict.fromkeys((7, 8, 11, 12, 13))
+_CONTROL_CHARACTERS: Final = dict.fromkeys((7, 8, 11, 12, 13))
 
 
 def show(
@@ -50,7 +50,7 @@ def show(
         write_table(view.table(), stream, None)
         return
     is_bold = is_color and environment.get("TERM") not in _PLAIN_TERMINALS
-    width = _width(stream, environment.get("COLUMNS", ""))
+    width = _terminal_width(stream, environment.get("COLUMNS", ""))
     write_table(view.table(), stream, width, is_bold=is_bold)
 
 
@@ -66,43 +66,48 @@ def show_plain(value: object, output_format: OutputFormat, stream: TextIO) -> No
 
 
 def write_table(table: Table, stream: TextIO, width: int | None, *, is_bold: bool = False) -> None:
-    """Write a table: what is too long is folded, never cut.
+    """Write a table, wrapping cells that are too long instead of truncating them.
 
-    Only folding is left to rich, which takes as long to import as gRPC, and 1 s for 2,000 rows.
+    rich is used only for wrapping: it takes as long to import as gRPC, and 1 s for 2,000 rows.
 
     Args:
-        table: What to write.
-        stream: Where to.
-        width: Columns of the terminal; None: it is none, and each row keeps all its cells.
-        is_bold: Whether the headings are.
+        table: The table.
+        stream: The destination.
+        width: The terminal's width; None for a pipe, where each row keeps all its cells.
+        is_bold: Whether the headings are bold.
     """
-    lines = _lines(table) if width is None else _fitted(table, width)
-    if lines is None or _widest(lines) > PIPE_WIDTH:
+    lines = _table_lines(table) if width is None else _fit_lines(table, width)
+    if lines is None or _line_width(lines) > PIPE_WIDTH:
         _console(stream, width or PIPE_WIDTH, is_color=is_bold).print(grid(table))
         return
     if is_bold:
         lines[0] = f"\x1b[1m{lines[0]}\x1b[0m"
-    stream.write("".join(f"{line}\n" for line in lines).translate(_NOT_PRINTED))
+    stream.write("".join(f"{line}\n" for line in lines).translate(_CONTROL_CHARACTERS))
 
 
-def _width(terminal: TextIO, said: str) -> int:
-    """Return the columns of a terminal, unless a number of them is said."""
-    if said.isascii() and said.isdigit() and len(said) < len(str(PIPE_WIDTH)) and int(said):
-        return int(said)
+def _terminal_width(terminal: TextIO, override: str) -> int:
+    """Return the terminal's width, unless a valid `COLUMNS` value overrides it."""
+    if (
+        override.isascii()
+        and override.isdigit()
+        and len(override) < len(str(PIPE_WIDTH))
+        and int(override)
+    ):
+        return int(override)
     try:
         return os.get_terminal_size(terminal.fileno()).columns or _WIDTH_DEFAULT
     except (OSError, ValueError):
         return _WIDTH_DEFAULT
 
 
-def _fitted(table: Table, width: int) -> list[str] | None:
-    """Return a table's lines for a terminal; None: it has to be folded.
+def _fit_lines(table: Table, width: int) -> list[str] | None:
+    """Return a table's lines for a terminal; None if cells have to be wrapped.
 
-    What is too wide loses the column of notes, which then stand below their rows, and after that
-    one optional column after the other.
+    A table that is too wide first moves its notes column below the rows, then drops optional
+    columns one by one.
     """
-    lines = _lines(table)
-    if lines is not None and _widest(lines) <= width:
+    lines = _table_lines(table)
+    if lines is not None and _line_width(lines) <= width:
         return lines
     if not table.has_notes:
         return None
@@ -110,28 +115,30 @@ def _fitted(table: Table, width: int) -> list[str] | None:
     for name in ("", *table.optional):
         columns = [at for at in columns if table.columns[at] != name]
         names = tuple(table.columns[at] for at in columns)
-        lines = _lines(Table(names, tuple(tuple(row[at] for at in columns) for row in table.rows)))
-        if lines is not None and _widest(lines) <= width:
+        lines = _table_lines(
+            Table(names, tuple(tuple(row[at] for at in columns) for row in table.rows))
+        )
+        if lines is not None and _line_width(lines) <= width:
             break
     else:
         return None
     import textwrap
 
-    found = [lines[0]]
+    output = [lines[0]]
     for line, row in zip(lines[1:], table.rows, strict=True):
         note = " ".join(row[-1].split())
         below = textwrap.wrap(note, width, initial_indent=_INDENT, subsequent_indent=_INDENT)
-        found += [line, *below]
-    return found
+        output += [line, *below]
+    return output
 
 
-def _lines(table: Table) -> list[str] | None:
-    """Return a table's lines as `grid` draws them where nothing is folded; None: it must be."""
+def _table_lines(table: Table) -> list[str] | None:
+    """Lay a table out as `grid` would without wrapping; None if cells need rich."""
     rows = (table.columns, *table.rows)
     everything = "".join(map("".join, rows))
     if "\n" in everything or "\t" in everything:
         return None
-    measure = len if everything.isascii() else _cells
+    measure = len if everything.isascii() else _display_width
     widths = [max(map(measure, column)) for column in zip(*rows, strict=True)]
     if measure is len:
         return ["  ".join(map(str.ljust, row, widths)) for row in rows]
@@ -143,12 +150,12 @@ def _lines(table: Table) -> list[str] | None:
     ]
 
 
-def _widest(lines: list[str]) -> int:
+def _line_width(lines: list[str]) -> int:
     """Return how many columns lines take; all of them have the same width."""
-    return _cells(lines[0])
+    return _display_width(lines[0])
 
 
-def _cells(text: str) -> int:
+def _display_width(text: str) -> int:
     """Return how many columns of a terminal a text takes."""
     if text.isascii():
         return len(text)
@@ -174,7 +181,7 @@ def _console(stream: TextIO, width: int, *, is_color: bool) -> Console:
     from rich.console import Console
 
     class OurConsole(Console):
-        """A console that leaves a closed pipe to the program, which knows its status."""
+        """A console that lets a broken pipe propagate, so that dray chooses the exit status."""
 
         def on_broken_pipe(self) -> None:
             """Raise the `BrokenPipeError` that is being handled again."""

@@ -1,4 +1,4 @@
-"""One line that says what a command waits for."""
+"""Displays a single status line that says what a command is waiting for."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from typing import Final, TextIO
 
 __all__ = ["StatusLine"]
 
-_ANEW: Final = "\r\x1b[K"  # to the begin of the line, and clear it
+_CLEAR_LINE: Final = "\r\x1b[K"  # carriage return, then erase the line
 
 
 class StatusLine:
-    """A line that is written again on a terminal, and goes at the end; elsewhere each is a line."""
+    """A line that is overwritten in place on a terminal; elsewhere each update is a new line."""
 
     def __init__(self, stream: TextIO) -> None:
         """Write to a stream; nothing yet."""
@@ -32,7 +32,7 @@ class StatusLine:
     ) -> None:
         """Clear it."""
         if self._is_terminal and self._shown:
-            self._stream.write(_ANEW)
+            self._stream.write(_CLEAR_LINE)
             self._stream.flush()
 
     def show(self, text: str) -> None:
@@ -42,7 +42,7 @@ class StatusLine:
         self._shown = text
         if self._is_terminal:
             columns = os.get_terminal_size(self._stream.fileno()).columns
-            self._stream.write(f"{_ANEW}{text[: columns - 1]}")
+            self._stream.write(f"{_CLEAR_LINE}{text[: columns - 1]}")
         else:
             self._stream.write(f"{text}\n")
         self._stream.flush()

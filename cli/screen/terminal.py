@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 __all__ = ["Terminal", "attached", "terminal_size"]
 
 INPUT_BYTES_MAX: Final = 32_768  # read at once
-INPUTS_MAX: Final = 64  # pieces of input that wait to be sent; then the terminal is not read
-_FORWARDED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP)
+INPUTS_MAX: Final = 64  # queued input chunks; when full, reading pauses
+_FORWARDED_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP)
 
 
 def terminal_size() -> TerminalSize:
@@ -50,7 +50,7 @@ class Terminal:
             tty.setraw(sys.stdin.fileno())
             loop.add_signal_handler(signal.SIGWINCH, self._resize)
         else:
-            for number in _FORWARDED:
+            for number in _FORWARDED_SIGNALS:
                 loop.add_signal_handler(number, self._signal, number)
         self._sender = asyncio.create_task(self._send(), name="input of the command")
         self._reader = asyncio.create_task(self._read(), name="input of the terminal")
@@ -66,7 +66,7 @@ class Terminal:
         if self._is_raw:
             loop.remove_signal_handler(signal.SIGWINCH)
         else:
-            for number in _FORWARDED:
+            for number in _FORWARDED_SIGNALS:
                 loop.remove_signal_handler(number)
         if self._saved is not None:
             termios.tcsetattr(sys.stdin.fileno(), termios.TCSADRAIN, self._saved)
@@ -91,7 +91,7 @@ class Terminal:
         descriptor = sys.stdin.fileno()
         while True:
             try:
-                data = await _readable(loop, descriptor)
+                data = await _read_when_ready(loop, descriptor)
             except PermissionError:  # epoll takes no plain files: they can always be read
                 data = await asyncio.to_thread(os.read, descriptor, INPUT_BYTES_MAX)
             if not data:
@@ -100,17 +100,17 @@ class Terminal:
             await self._inputs.put(ExecInput(stdin=data))
 
     async def _send(self) -> None:
-        with contextlib.suppress(DrayError):  # the output's end says what became of it
+        with contextlib.suppress(DrayError):  # the output stream reports the error
             while True:
                 await self._session.send(await self._inputs.get())
 
     def _resize(self) -> None:
-        self._offer(ExecInput(resize=terminal_size()))
+        self._enqueue_or_drop(ExecInput(resize=terminal_size()))
 
     def _signal(self, number: signal.Signals) -> None:
-        self._offer(ExecInput(signal=number.name))
+        self._enqueue_or_drop(ExecInput(signal=number.name))
 
-    def _offer(self, message: ExecInput) -> None:
+    def _enqueue_or_drop(self, message: ExecInput) -> None:
         with contextlib.suppress(asyncio.QueueFull):
             self._inputs.put_nowait(message)
 
@@ -135,8 +135,8 @@ async def attached(client: Client, start: ExecStart) -> int:
         return status
 
 
-async def _readable(loop: asyncio.AbstractEventLoop, descriptor: int) -> bytes:
-    """Wait until there is something to read, and read it; giving up the wait loses nothing."""
+async def _read_when_ready(loop: asyncio.AbstractEventLoop, descriptor: int) -> bytes:
+    """Wait until a descriptor is readable, and read it; cancelling loses no data."""
     ready = loop.create_future()
 
     def wake() -> None:

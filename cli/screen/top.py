@@ -1,4 +1,4 @@
-"""Draws what `dray top` prints."""
+"""Renders the screen of `dray top`."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 
 __all__ = ["screen"]
 
-_GOOD: Final = frozenset({"ready", "running", "completed"})
-_PASSING: Final = frozenset({"starting", "pending", "stopping"})
+_HEALTHY_STATES: Final = frozenset({"ready", "running", "completed"})
+_TRANSITIONAL_STATES: Final = frozenset({"starting", "pending", "stopping"})
 
 
 def screen(state: TopState, lines: int, now_s: float) -> RenderableType:
@@ -39,17 +39,21 @@ def _grid(table: Table) -> RichTable:
     from rich.table import Table as RichTable
     from rich.text import Text
 
-    drawn = RichTable(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold cyan")
+    rich_table = RichTable(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold cyan")
     for column in table.columns:
         name = f"{column} ▾" if column == "CPU" and table.columns[0] == "SLOT" else column
-        drawn.add_column(name, no_wrap=True, overflow="ellipsis")
+        rich_table.add_column(name, no_wrap=True, overflow="ellipsis")
     for row in table.rows:
         style = _style(row[1])
-        drawn.add_row(*(Text(cell, style if at == 1 else "") for at, cell in enumerate(row)))
-    return drawn
+        rich_table.add_row(*(Text(cell, style if at == 1 else "") for at, cell in enumerate(row)))
+    return rich_table
 
 
 def _style(state: str) -> str:
-    if state in _GOOD:
+    if state in _HEALTHY_STATES:
         return "green"
-    return "yellow" if state.partition(",")[0] in _GOOD | _PASSING else "bold red"
+    return (
+        "yellow"
+        if state.partition(",")[0] in _HEALTHY_STATES | _TRANSITIONAL_STATES
+        else "bold red"
+    )

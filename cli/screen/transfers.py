@@ -1,4 +1,4 @@
-"""Shows images on their way to nodes: a live line for each on a terminal, plain lines elsewhere."""
+"""Displays the progress of image pulls and uploads: live on a terminal, plain lines otherwise."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ _MB: Final = 1_000_000  # as registries and `docker pull` count
 
 @dataclass(slots=True)
 class Transfer:
-    """One image on its way.
+    """The progress of one image.
 
     Attributes:
         verb: "pulling" or "sending".
-        nodes: Bytes that each node has and will have, by name; a total of 0 is not known.
-        ended: Nodes that have it, or have given up.
+        nodes: The done and total bytes by node name; a total of 0 is unknown.
+        ended: The nodes that have finished or failed.
     """
 
     verb: str
@@ -37,10 +37,12 @@ class Transfer:
         return self.ended >= self.nodes.keys()
 
     def text(self) -> str:
-        """Return where it goes, and how much of it is there."""
+        """Return the nodes and the byte counts as text."""
         names = sorted(self.nodes)
         where = ", ".join(names) if len(names) <= NODES_NAMED_MAX else f"{len(names)} nodes"
-        done, total = (round(sum(each) / _MB) for each in zip(*self.nodes.values(), strict=True))
+        done, total = (
+            round(sum(counts) / _MB) for counts in zip(*self.nodes.values(), strict=True)
+        )
         is_known = all(total for _, total in self.nodes.values()) and not self.is_over
         amount = f"{done} of {total} MB" if is_known else f"{done} MB"
         way = "to" if self.verb == "sending" else "on"
@@ -48,7 +50,7 @@ class Transfer:
 
 
 class Transfers:
-    """Images on their way to nodes."""
+    """The progress display for all image transfers of a command."""
 
     def __init__(self, stream: TextIO, *, is_color: bool = True) -> None:
         """Write to a stream; nothing until there is something to tell."""
@@ -71,7 +73,7 @@ class Transfers:
             self._live.stop()
 
     def say(self, text: str, *, is_progress: bool = False) -> None:
-        """Write a line; one about progress only where there is no live one."""
+        """Print a line; a progress line is printed only if the stream is not a terminal."""
         if self._live is not None:
             if not is_progress:
                 self._live.console.print(text, soft_wrap=True)
@@ -79,17 +81,17 @@ class Transfers:
             print(text, file=self._stream, flush=True)
 
     def note(self, verb: str, image: str, node: str, done_bytes: int, total_bytes: int = 0) -> None:
-        """Take how much of an image a node has."""
+        """Record a node's progress on an image."""
         if self._is_terminal:
             self._images.setdefault(image, Transfer(verb)).nodes[node] = (done_bytes, total_bytes)
-            self._begin()
+            self._start_live()
 
     def end(self, image: str, node: str) -> None:
-        """Take that a node is done with an image, whether it has it or not."""
+        """Record that a node has finished with an image, successfully or not."""
         if image in self._images:
             self._images[image].ended.add(node)
 
-    def _begin(self) -> None:
+    def _start_live(self) -> None:
         if self._live is not None:
             return
         from rich.console import Console
@@ -102,20 +104,20 @@ class Transfers:
         spinner = Spinner("dots")
         self._live = Live(
             console=console,
-            get_renderable=lambda: self._drawn(spinner),
+            get_renderable=lambda: self._render(spinner),
             refresh_per_second=REDRAWS_PER_S,
         )
         self._live.start()
 
-    def _drawn(self, spinner: RenderableType) -> RenderableType:
+    def _render(self, spinner: RenderableType) -> RenderableType:
         from rich.table import Table
         from rich.text import Text
 
         table = Table.grid(padding=(0, 1, 0, 0))
         table.add_column(width=1)
         table.add_column(no_wrap=True, overflow="ellipsis")
-        for image, each in self._images.items():
-            mark = Text("✔", "green") if each.is_over else spinner
-            line = Text.assemble(f"{each.verb} ", (image, "bold"), f" {each.text()}")
+        for image, transfer in self._images.items():
+            mark = Text("✔", "green") if transfer.is_over else spinner
+            line = Text.assemble(f"{transfer.verb} ", (image, "bold"), f" {transfer.text()}")
             table.add_row(mark, line)
         return table

@@ -1,1 +1,1 @@
-"""What the engines of all nodes store: listing it, and making room."""
+"""Lists, prunes, copies and backs up the images and volumes on the cluster's nodes."""

@@ -1,4 +1,4 @@
-"""Asks nodes what their engines store, many at a time."""
+"""Queries nodes concurrently for the images and volumes that their engines store."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ if TYPE_CHECKING:
 __all__ = ["Found", "ask_nodes"]
 
 AT_ONCE: Final = 16
-_THERE: Final = (NodeCondition.READY, NodeCondition.ISOLATED)
+_REACHABLE: Final = (NodeCondition.READY, NodeCondition.ISOLATED)
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What nodes store, by name; and one sentence on each that did not answer."""
+    """Each node's storage by node name, and a message for each node that was skipped."""
 
     nodes: dict[str, StorageAnswer]
     missing: tuple[str, ...] = ()
@@ -42,25 +42,25 @@ async def ask_nodes(
     Raises:
         UsageError: There is no such node.
     """
-    known = {each.record.name: each for each in (await client.list_nodes()).nodes}
+    known = {node.record.name: node for node in (await client.list_nodes()).nodes}
     if unknown := sorted(set(names) - known.keys()):
         raise UsageError(f"there is no node {unknown[0]}", hint="see `dray node ls`")
-    turns = asyncio.Semaphore(AT_ONCE)
-    found: dict[str, StorageAnswer] = {}
+    semaphore = asyncio.Semaphore(AT_ONCE)
+    storage: dict[str, StorageAnswer] = {}
     missing: list[str] = []
 
     async def ask(name: str) -> None:
-        async with turns:
+        async with semaphore:
             try:
-                found[name] = await client.list_storage(name, with_sizes=with_sizes)
+                storage[name] = await client.list_storage(name, with_sizes=with_sizes)
             except DrayError as error:
                 missing.append(f"{name} is skipped: {error.message}")
 
     async with asyncio.TaskGroup() as group:
         for name in sorted(names or known):
-            if known[name].condition in _THERE:
+            if known[name].condition in _REACHABLE:
                 group.create_task(ask(name))
             else:
                 state = known[name].condition.name.lower().replace("_", " ")
                 missing.append(f"{name} is skipped: it is {state}")
-    return Found(dict(sorted(found.items())), tuple(sorted(missing)))
+    return Found(dict(sorted(storage.items())), tuple(sorted(missing)))

@@ -1,4 +1,4 @@
-"""Verifies the backup files of volumes, and gives a complete one its name."""
+"""Verifies volume backup files, and atomically moves a complete one to its final name."""
 
 from __future__ import annotations
 

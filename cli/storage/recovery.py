@@ -1,4 +1,4 @@
-"""Carries out `dray volume recover`, and keeps other commands away from stale copies."""
+"""Implements `dray volume recover`, and keeps other commands from using stale volume copies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tells which volumes the removal of a project has removed, by asking the nodes."""
+"""Reports which volumes a project's removal deleted, by comparing the nodes before and after."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Copies whole volumes: into a file of this machine, out of one, and from node to node.
+"""Backs up a volume to a local file, restores it from one, and copies it between nodes.
 
 A copy is verified against manifests, which nodes read from their file systems and not from the
 archive that carries the files.
@@ -190,7 +190,7 @@ async def discard(client: Client, volume: VolumeTarget) -> str:
     """Remove a volume of which there is another copy; return why it stays, or an empty text."""
     removal = StorageRemoval(volumes=(volume.name,))
     try:
-        problems = [each.problem async for each in client.remove_storage(volume.node, removal)]
+        problems = [result.problem async for result in client.remove_storage(volume.node, removal)]
     except DrayError as error:
         return error.message
     return "; ".join(filter(None, problems))

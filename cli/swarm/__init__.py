@@ -1,1 +1,1 @@
-"""Moves what runs on a Docker Swarm to dray: `dray import swarm`."""
+"""Migrates the services of a Docker Swarm to dray: `dray import swarm`."""

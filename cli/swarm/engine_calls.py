@@ -1,4 +1,4 @@
-"""Asks a Docker Engine about its Swarm; what it refuses becomes an error."""
+"""Calls a Docker Engine's Swarm API, and turns error responses into DrayErrors."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def query(path: str, **values: str) -> str:
 async def tell_engine(
     engine: Engine, method: str, uri: str, body: Json | bytes | None = None
 ) -> bytes:
-    """Return what the engine answers, as it is.
+    """Send a request and return the raw response body.
 
     Raises:
         DrayError: It refuses, or does not answer.
@@ -41,15 +41,15 @@ async def tell_engine(
 
 
 async def ask_engine(engine: Engine, method: str, uri: str, body: Json | None = None) -> Any:
-    """Return what the engine answers, as JSON; None: nothing. Raises what `tell_engine` does."""
-    answer = await tell_engine(engine, method, uri, body)
-    return json.loads(answer) if answer.strip() else None
+    """Send a request and return the JSON response, or None if empty. Raises as `tell_engine`."""
+    response = await tell_engine(engine, method, uri, body)
+    return json.loads(response) if response.strip() else None
 
 
 async def tasks_of(engine: Engine, *services: str) -> list[Json]:
-    """Return the tasks of services, also of removed ones that still end."""
-    found = await ask_engine(engine, "GET", "/tasks") or []
-    return [task for task in found if text(task, "ServiceID") in services]
+    """Return the tasks of services, including removed services whose tasks are still stopping."""
+    tasks = await ask_engine(engine, "GET", "/tasks") or []
+    return [task for task in tasks if text(task, "ServiceID") in services]
 
 
 def container_of(task: Json) -> str:

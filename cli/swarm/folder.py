@@ -1,4 +1,4 @@
-"""Keeps the Compose files of a Swarm's stacks in a folder, where people may change them."""
+"""Stores the generated Compose files and the plan in a directory, preserving user edits."""
 
 from __future__ import annotations
 
@@ -29,23 +29,23 @@ __all__ = [
 
 COMPOSE_NAME: Final = "compose.yaml"
 _PLAN_NAME: Final = "plan.json"
-_DIGESTS: Final = "files"  # in the plan: SHA-256 of each file as it was written, by its path
-_NAMES_PROJECT: Final = "COMPOSE_PROJECT_NAME"
-_FOLDER_MODE: Final = 0o700  # variables often hold passwords
+_DIGESTS_KEY: Final = "files"  # in the plan: SHA-256 of each file as it was written, by its path
+_PROJECT_NAME_VARIABLE: Final = "COMPOSE_PROJECT_NAME"
+_DIRECTORY_MODE: Final = 0o700  # variables often hold passwords
 
 
 def read_digests(folder: Path) -> dict[str, str]:
-    """Return the digests of the files as they were written; none of what somebody else wrote."""
-    found = _read_plan(folder).get(_DIGESTS)
-    return dict(found) if isinstance(found, dict) else {}
+    """Return the digests of the generated files; files written by the user have none."""
+    digests = _read_plan(folder).get(_DIGESTS_KEY)
+    return dict(digests) if isinstance(digests, dict) else {}
 
 
 def _read_plan(folder: Path) -> dict[str, Any]:
     try:
-        found = json.loads((folder / _PLAN_NAME).read_bytes())
+        plan = json.loads((folder / _PLAN_NAME).read_bytes())
     except (OSError, ValueError):  # then all files count as changed, and stay
         return {}
-    return found if isinstance(found, dict) else {}
+    return plan if isinstance(plan, dict) else {}
 
 
 def _digest(content: bytes) -> str:
@@ -63,44 +63,44 @@ def is_changed(folder: Path, project: str, digests: Mapping[str, str]) -> bool:
 def write_stack(
     folder: Path, project: str, files: StackFiles, digests: dict[str, str]
 ) -> tuple[str, ...]:
-    """Write a stack's files into a folder of its own; those that somebody has changed stay.
+    """Write a stack's files into its own directory, keeping those that the user has changed.
 
     Args:
-        folder: Where the stacks are.
+        folder: The directory of all stacks.
         project: The stack's project.
-        files: What the Swarm has now.
-        digests: Those of the files as they were written; gets the new ones.
+        files: The files generated from the Swarm's current state.
+        digests: The digests of the files as last generated; updated in place.
 
     Returns:
-        The files that stay and differ from what the Swarm has now.
+        The files that were kept and differ from the generated ones.
 
     Raises:
-        DrayError: The disk refuses.
+        DrayError: The files cannot be written.
     """
-    own = folder / project
+    stack_directory = folder / project
     contents = {COMPOSE_NAME: yaml_text(files.compose).encode(), **files.configs}
-    other = []
+    kept = []
     for name, content in contents.items():
-        path = own / name
+        path = stack_directory / name
         try:
-            path.parent.mkdir(mode=_FOLDER_MODE, parents=True, exist_ok=True)
+            path.parent.mkdir(mode=_DIRECTORY_MODE, parents=True, exist_ok=True)
             before = path.read_bytes() if path.exists() else None
         except OSError as error:
             raise FailedPrecondition(f"cannot write {path}: {error.strerror}") from error
         key = f"{project}/{name}"
         if before not in (None, content) and digests.get(key) != _digest(before or b""):
-            other.append(str(path))
+            kept.append(str(path))
             continue
         if before != content:
             write_file(path, content)
         digests[key] = _digest(content)
-    return tuple(other)
+    return tuple(kept)
 
 
 def load_stack(file: Path, environment: Mapping[str, str]) -> Loaded | Rejected:
     """Return the project that a stack's Compose file describes."""
-    # A project that the shell names is one; these are many.
-    variables = {key: each for key, each in environment.items() if key != _NAMES_PROJECT}
+    # The variable names a single project, but each stack is a project of its own.
+    variables = {key: value for key, value in environment.items() if key != _PROJECT_NAME_VARIABLE}
     request = LoadRequest((str(file.absolute()),), environment=string_map(variables))
     return load(request, DiskFiles())
 
@@ -112,15 +112,15 @@ def write_plan(folder: Path, plan: Plan, digests: Mapping[str, str]) -> None:
         DrayError: The disk refuses.
     """
     try:
-        folder.mkdir(mode=_FOLDER_MODE, parents=True, exist_ok=True)
+        folder.mkdir(mode=_DIRECTORY_MODE, parents=True, exist_ok=True)
     except OSError as error:
         raise FailedPrecondition(f"cannot write {folder}: {error.strerror}") from error
-    found: Any = plan.plain()
-    _write_plan(folder, found | {_DIGESTS: dict(digests)})
+    values: Any = plan.plain()
+    _write_plan(folder, values | {_DIGESTS_KEY: dict(digests)})
 
 
 def settle(file: Path) -> None:
-    """Have the files of a stack stay from now on: the Swarm is about to lose services of it.
+    """Protect a stack's files from regeneration, as its Swarm services are about to go.
 
     Args:
         file: Its Compose file.
@@ -128,12 +128,14 @@ def settle(file: Path) -> None:
     Raises:
         DrayError: The disk refuses.
     """
-    folder, project = file.parent.parent, file.parent.name
+    directory, project = file.parent.parent, file.parent.name
     digests = {
-        key: each for key, each in read_digests(folder).items() if not key.startswith(f"{project}/")
+        key: digest
+        for key, digest in read_digests(directory).items()
+        if not key.startswith(f"{project}/")
     }
-    if plan := _read_plan(folder):
-        _write_plan(folder, plan | {_DIGESTS: digests})
+    if plan := _read_plan(directory):
+        _write_plan(directory, plan | {_DIGESTS_KEY: digests})
 
 
 def _write_plan(folder: Path, plan: Mapping[str, Any]) -> None:

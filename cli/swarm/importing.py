@@ -1,4 +1,4 @@
-"""Reads a Swarm, keeps its files and its plan, and moves it."""
+"""Coordinates `dray import swarm`: reads the Swarm, writes the files and plan, and applies it."""
 
 from __future__ import annotations
 
@@ -35,21 +35,21 @@ if TYPE_CHECKING:
     from dray.clock import Clock
     from dray.views import Node
 
-_TAKES_OVER_SINCE: Final = 5  # `wire_minor` from which on nodes take ports over
+_PORT_TAKEOVER_WIRE_MINOR: Final = 5  # first `wire_minor` that takes ports over
 
 __all__ = ["SECRETS_PROJECT", "MovedStep", "apply_plan", "chosen_steps", "make_plan"]
 
 SECRETS_PROJECT: Final = "swarm-secrets"
-"""The project of the secrets that the Swarm has handed over; stacks name them as external."""
+"""The project that holds the secrets copied from the Swarm; stacks declare them external."""
 
 
 @dataclass(frozen=True, slots=True)
 class MovedStep:
-    """Stacks that have moved.
+    """A completed migration step.
 
     Attributes:
-        projects: Their names in dray.
-        pause_s: How long those services were away that cannot run on both sides at once.
+        projects: The stacks' names in dray.
+        pause_s: The downtime of the services that cannot run on both sides at once.
     """
 
     projects: tuple[str, ...]
@@ -59,33 +59,35 @@ class MovedStep:
 async def make_plan(
     folder: Path, context: Context, engine: Engine, nodes: Sequence[Node]
 ) -> tuple[Listing, Plan]:
-    """Read the Swarm, write its files but for those that people have changed, and return the plan.
+    """Read the Swarm, write its files except those that the user changed, and return the plan.
 
     Args:
-        folder: Where the files are kept.
-        context: Told of files that differ from what the Swarm has now.
-        engine: That of a manager of the Swarm.
-        nodes: Those of dray's cluster.
+        folder: The output directory.
+        context: Receives warnings about files that differ from the Swarm's state.
+        engine: The engine of a Swarm manager.
+        nodes: The nodes of dray's cluster.
 
     Raises:
-        DrayError: The Swarm cannot be read, or the disk refuses.
+        DrayError: The Swarm cannot be read, or the files cannot be written.
     """
     listing = await read_swarm(engine)
-    return listing, await asyncio.to_thread(_plan, folder, context, listing, nodes)
+    return listing, await asyncio.to_thread(_write_files_and_plan, folder, context, listing, nodes)
 
 
-def _plan(folder: Path, context: Context, listing: Listing, nodes: Sequence[Node]) -> Plan:
+def _write_files_and_plan(
+    folder: Path, context: Context, listing: Listing, nodes: Sequence[Node]
+) -> Plan:
     known = machines(listing.nodes, nodes)
-    found = stacks(listing.services)
+    all_stacks = stacks(listing.services)
     environment = dict(context.settings.environment)
-    strangers = sorted({each.record.name for each in nodes} - {each.name for each in known})
+    dray_only_nodes = sorted({each.record.name for each in nodes} - {each.name for each in known})
     digests = read_digests(folder)
     written = {}
-    for stack in found:
+    for stack in all_stacks:
         file = folder / stack.project / COMPOSE_NAME
         ended = ended_services(stack, listing)
         try:
-            files = stack_files(stack, listing, known, ended, strangers)
+            files = stack_files(stack, listing, known, ended, dray_only_nodes)
         except (InvalidRequest, NotFound) as error:
             if not is_changed(folder, stack.project, digests):  # nobody has written one by hand
                 written[stack.project] = WrittenStack(str(file), problems=(error.message,))
@@ -95,7 +97,7 @@ def _plan(folder: Path, context: Context, listing: Listing, nodes: Sequence[Node
             for path in write_stack(folder, stack.project, files, digests):
                 context.warn(f"{path} is kept: it differs from what the Swarm has now")
         written[stack.project] = _read_back(file, stack, ended, environment)
-    plan = plan_of(listing, found, known, written)
+    plan = plan_of(listing, all_stacks, known, written)
     write_plan(folder, plan, digests)
     return plan
 
@@ -103,13 +105,13 @@ def _plan(folder: Path, context: Context, listing: Listing, nodes: Sequence[Node
 def _read_back(
     file: Path, stack: Stack, ended: Collection[str], environment: Mapping[str, str]
 ) -> WrittenStack:
-    """Return what a file says by now: people may have changed it."""
+    """Load a stack's file as it is on disk, since the user may have edited it."""
     loaded = load_stack(file, environment)
     awaited = [name for name in stack.services if name not in ended]
     problems = objections(loaded, stack.project, awaited)
     if isinstance(loaded, Rejected):
         return WrittenStack(str(file), problems=problems)
-    secrets = tuple(sorted(each.name for each in loaded.project.secrets if each.external))
+    secrets = tuple(sorted(secret.name for secret in loaded.project.secrets if secret.external))
     return WrittenStack(str(file), secrets, problems, placed_services(loaded.project))
 
 
@@ -120,20 +122,20 @@ def chosen_steps(plan: Plan, names: Collection[str]) -> tuple[tuple[StackMove, .
         DrayError: There is no such stack, it shares a network with one that is not named, or
             something keeps it from moving.
     """
-    by_name = {each.stack or each.project: each for each in plan.stacks}
+    by_name = {stack.stack or stack.project: stack for stack in plan.stacks}
     if unknown := sorted(set(names) - by_name.keys()):
         raise NotFound(f"the Swarm has no stack {unknown[0]}", hint=f"it has {', '.join(by_name)}")
     steps = []
     for step in plan.steps:
-        own = [each.stack or each.project for each in step]
-        if names and not set(own) & set(names):
+        step_names = [each.stack or each.project for each in step]
+        if names and not set(step_names) & set(names):
             continue
-        if names and (missing := [each for each in own if each not in names]):
+        if names and (missing := [name for name in step_names if name not in names]):
             raise FailedPrecondition(
-                f"{' and '.join(own)} share networks, and have to move together",
+                f"{' and '.join(step_names)} share networks, and have to move together",
                 hint=f"name {' and '.join(missing)} as well",
             )
-        if problems := [f"{each.project}: {text}" for each in step for text in each.problems]:
+        if problems := [f"{stack.project}: {text}" for stack in step for text in stack.problems]:
             raise FailedPrecondition(
                 f"nothing was changed: {problems[0]}",
                 hint="correct that, or its file, and run the command again",
@@ -151,10 +153,10 @@ async def apply_plan(
     clock: Clock,
     timeout_s: float,
 ) -> AsyncGenerator[MovedStep, None]:
-    """Move steps of a plan, and yield each that has moved.
+    """Run the steps of a plan, and yield each completed one.
 
     Raises:
-        DrayError: A step has not moved: the Swarm goes on with it, and with all that follow.
+        DrayError: A step failed; it and all later steps stay on the Swarm.
     """
     from dray.cli.swarm.moving import Mover
     from dray.cli.swarm.swarm_services import SwarmServices
@@ -165,10 +167,10 @@ async def apply_plan(
             await _check_nodes(client)
             await Mover(swarm, client, context, clock, timeout_s).prepare(plan)
         for step in steps:
-            projects = tuple(each.project for each in step)
+            projects = tuple(stack.project for stack in step)
             context.warn(f"moving {', '.join(projects)}")
             async with cluster.client() as client:
-                await _take_secrets(listing, step, cluster, client, engine, clock)
+                await _import_secrets(listing, step, cluster, client, engine, clock)
                 mover = Mover(swarm, client, context, clock, timeout_s)
                 pause_s = await mover.move(step)
             yield MovedStep(projects, pause_s)
@@ -179,13 +181,13 @@ async def apply_plan(
 async def _check_nodes(client: Client) -> None:
     """Refuse nodes that would not understand how ports are taken over."""
     for node in (await client.list_nodes()).nodes:
-        if node.info is not None and node.info.wire_minor < _TAKES_OVER_SINCE:
+        if node.info is not None and node.info.wire_minor < _PORT_TAKEOVER_WIRE_MINOR:
             raise FailedPrecondition(
                 f"{node.record.name} has an older release of dray", hint="upgrade it first"
             )
 
 
-async def _take_secrets(
+async def _import_secrets(
     listing: Listing,
     step: Sequence[StackMove],
     cluster: Cluster,
@@ -196,11 +198,11 @@ async def _take_secrets(
     """Give the cluster the secrets that a step needs and that it has not yet."""
     from dray.cli.swarm.secrets import handed_over
 
-    there = known_names(each.spec for each in await cluster.projects(client))["secrets"]
-    needed = {name for stack in step for name in stack.secrets} - there.keys()
-    listed = [each for each in listing.secrets if entry_name(each) in needed]
+    existing = known_names(stored.spec for stored in await cluster.projects(client))["secrets"]
+    needed = {name for stack in step for name in stack.secrets} - existing.keys()
+    listed = [secret for secret in listing.secrets if entry_name(secret) in needed]
     if not listed:
         return
     contents = await handed_over(engine, clock, listed)
-    secrets = tuple(SecretSpec(name, name, content=each) for name, each in contents.items())
+    secrets = tuple(SecretSpec(name, name, content=content) for name, content in contents.items())
     await client.apply_project(ProjectSpec(SECRETS_PROJECT, secrets=secrets), is_partial=True)

@@ -1,7 +1,7 @@
-"""Moves stacks from a Swarm to dray, one step of a plan after the other.
+"""Migrates stacks from a Swarm to dray, one step of the plan at a time.
 
-A step can be broken off at any point and begun again: files, projects and stopped services say how
-far it was. Until a step's services run on dray, the Swarm keeps its own, or gets them back.
+A step can be interrupted at any point and retried: the files, projects and stopped services record
+its progress. Until a step's services run on dray, the Swarm keeps running them, or gets them back.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ if TYPE_CHECKING:
 
 __all__ = ["Mover"]
 
-_BESIDE_S: Final = 30.0  # that services get before others stop which they may need
-_PUBLISHED_S: Final = 40.0  # nodes look at their ports every 30 s at least
-_REST_S: Final = 3.0  # for requests that the Swarm's containers are at
-_LOOK_AGAIN_S: Final = 0.2
+_HEAD_START_S: Final = 30.0  # to start before the services they may need are stopped
+_PUBLISH_TIMEOUT_S: Final = 40.0  # nodes check their ports at least every 30 s
+_DRAIN_DELAY_S: Final = 3.0  # for requests in flight on the Swarm's containers
+_POLL_INTERVAL_S: Final = 0.2
 
 
 class Mover:
-    """Moves what a plan says."""
+    """Executes a migration plan."""
 
     def __init__(
         self,
@@ -51,13 +51,13 @@ class Mover:
         clock: Clock,
         timeout_s: float,
     ) -> None:
-        """Move nothing yet.
+        """Prepare without changing anything.
 
         Args:
-            swarm: The services of the Swarm.
+            swarm: The Swarm's services.
             client: The cluster.
-            context: Told how it goes.
-            clock: For waits, and to tell how long something paused.
+            context: Receives progress and warnings.
+            clock: For waits, and to measure downtime.
             timeout_s: How long a project may take to start.
         """
         self._swarm = swarm
@@ -83,58 +83,64 @@ class Mover:
         Raises:
             DrayError: They have not moved; the Swarm runs them as before.
         """
-        loaded = [await asyncio.to_thread(self._loaded, stack) for stack in step]
-        projects = [each for each in loaded if each.services]  # others have done their work
+        loaded = [await asyncio.to_thread(self._load_project, stack) for stack in step]
+        projects = [project for project in loaded if project.services]  # the others have completed
         credentials = await self._credentials(projects)
         for project in projects:
-            await self._check_room(project, credentials)
-        paused = _services(step, Move.PAUSED)
-        ids = [each.swarm_id for stack in step for each in stack.services]
+            await self._check_placeable(project, credentials)
+        paused = _services_by_strategy(step, Move.PAUSED)
+        ids = [service.swarm_id for stack in step for service in stack.services]
         pause_s = 0.0
         try:
-            # A port of a machine is a task's from its start; one of all machines can wait.
-            await self._run_beside(_taking(projects, PublishMode.HOST), paused, credentials)
+            # Host-mode ports are taken over when a task starts; ingress ports can wait.
+            await self._start_alongside_swarm(
+                _with_port_takeover(projects, PublishMode.HOST), paused, credentials
+            )
             if paused:
                 began_s = self._clock.monotonic_s()
                 await self._swarm.stop(paused.values())
-                started = _taking(projects, PublishMode.HOST)
-                ran_s = await self._run(started, credentials, _with_replicas(step, paused))
+                started = _with_port_takeover(projects, PublishMode.HOST)
+                ran_s = await self._apply_and_wait(
+                    started, credentials, _with_replicas(step, paused)
+                )
                 pause_s = max(0.0, ran_s - began_s)  # nothing may have had to run
-            await self._run(_taking(projects, *PublishMode), credentials)
-            await self._until_published(projects)
+            await self._apply_and_wait(_with_port_takeover(projects, *PublishMode), credentials)
+            await self._wait_until_published(projects)
             for stack in step:
                 await asyncio.to_thread(settle, Path(stack.file))
-        except BaseException:  # also a terminal that is gone, when progress is shown
-            await self._take_back(step)
+        except BaseException:  # including a lost terminal while showing progress
+            await self._roll_back(step)
             raise
-        await self._clock.sleep(_REST_S)
+        await self._clock.sleep(_DRAIN_DELAY_S)
         await self._swarm.remove(ids)
-        await self._run(projects, credentials)
+        await self._apply_and_wait(projects, credentials)
         return pause_s
 
     # --- before ---
 
-    def _loaded(self, stack: StackMove) -> ProjectSpec:
-        found = load_stack(Path(stack.file), dict(self._context.settings.environment))
-        awaited = [each.name for each in stack.services if each.move is not Move.ENDED]
-        problems = objections(found, stack.project, awaited)
-        if problems or not isinstance(found, Loaded):  # it was changed while others moved
+    def _load_project(self, stack: StackMove) -> ProjectSpec:
+        loaded = load_stack(Path(stack.file), dict(self._context.settings.environment))
+        awaited = [service.name for service in stack.services if service.move is not Move.ENDED]
+        problems = objections(loaded, stack.project, awaited)
+        if problems or not isinstance(loaded, Loaded):  # it was changed while others moved
             raise FailedPrecondition(
                 f"{stack.project} was not moved: {problems[0]}",
                 hint="correct its file, and run the command again",
             )
-        return found.project
+        return loaded.project
 
     async def _credentials(self, projects: Iterable[ProjectSpec]) -> Mapping[str, bytes]:
         registries = {
-            registry_of(each.task.container.image.reference)
+            registry_of(service.task.container.image.reference)
             for project in projects
-            for each in project.services
+            for service in project.services
         }
         environment = dict(self._context.settings.environment)
         return await asyncio.to_thread(credentials_of, registries, environment, self._context.warn)
 
-    async def _check_room(self, project: ProjectSpec, credentials: Mapping[str, bytes]) -> None:
+    async def _check_placeable(
+        self, project: ProjectSpec, credentials: Mapping[str, bytes]
+    ) -> None:
         """Refuse a project that would not run, before anything is changed."""
         reply = await self._client.apply_project(
             project, Write(dry_run=True), registry_credentials=credentials
@@ -151,68 +157,73 @@ class Mover:
 
     # --- on dray ---
 
-    async def _run_beside(
+    async def _start_alongside_swarm(
         self,
         projects: Iterable[ProjectSpec],
         paused: Mapping[tuple[str, str], str],
         credentials: Mapping[str, bytes],
     ) -> None:
-        """Run what bears it beside the Swarm's own, and wait until it is well.
+        """Start the services that can run beside the Swarm's, and wait until they converge.
 
-        With pauses to come it may need what is not there yet: it is only given some time.
+        If other services are to be paused, these may depend on them, so the wait is limited and its
+        failure ignored.
         """
         parts = []
         for project in projects:
             services = [
-                each for each in project.services if (project.name, each.name) not in paused
+                service
+                for service in project.services
+                if (project.name, service.name) not in paused
             ]
             if services:
                 parts.append(dataclasses.replace(project, services=tuple(services)))
         if not paused:
-            await self._run(parts, credentials)
+            await self._apply_and_wait(parts, credentials)
             return
         try:
-            async with asyncio.timeout(_BESIDE_S):
-                await self._run(parts, credentials)
+            async with asyncio.timeout(_HEAD_START_S):
+                await self._apply_and_wait(parts, credentials)
         except (TimeoutError, FailedPrecondition):
             pass
 
-    async def _run(
+    async def _apply_and_wait(
         self,
         projects: Iterable[ProjectSpec],
         credentials: Mapping[str, bytes],
         awaited: Collection[tuple[str, str]] = (),
     ) -> float:
-        """Apply projects, and wait until they are as asked for.
+        """Apply projects, and wait until they converge.
 
         Args:
             projects: The projects.
-            credentials: How nodes log in to registries.
-            awaited: Projects and names of services.
+            credentials: The registry logins for the nodes.
+            awaited: The (project, service) pairs whose start time is returned.
 
         Returns:
-            When all that were awaited first ran (monotonic); 0: there were none.
+            When all awaited services first ran (monotonic); 0 if there were none.
 
         Raises:
-            DeadlineExceeded: Some is not so in time.
-            FailedPrecondition: Some never will be.
+            DeadlineExceeded: A project did not converge in time.
+            FailedPrecondition: A project failed.
         """
-        begun = []
+        applied = []
         for project in projects:
             reply = await self._client.apply_project(project, registry_credentials=credentials)
             wanted = {
-                each.service: each.revision
-                for each in reply.services
-                if each.kind not in (ChangeKind.REMOVED, ChangeKind.KEPT)
+                service.service: service.revision
+                for service in reply.services
+                if service.kind not in (ChangeKind.REMOVED, ChangeKind.KEPT)
             }
-            begun.append((project.name, Progress(wanted)))
+            applied.append((project.name, Progress(wanted)))
         ran_s = 0.0
-        for name, progress in begun:
-            own = {service for project, service in awaited if project == name}
-            ran_s = max(ran_s, await self._until_well(name, progress, own))
+        for name, progress in applied:
+            project_awaited = {service for project, service in awaited if project == name}
+            ran_s = max(ran_s, await self._wait_until_converged(name, progress, project_awaited))
         return ran_s
 
-    async def _until_well(self, project: str, progress: Progress, awaited: set[str]) -> float:
+    async def _wait_until_converged(
+        self, project: str, progress: Progress, awaited: set[str]
+    ) -> float:
         """Wait for one project; return when all of the awaited services first ran."""
         from dray.cli.screen.progress import shown_progress
 
@@ -221,8 +232,12 @@ class Mover:
         def note(lines: list[str]) -> None:
             nonlocal ran_s
             show(lines)
-            own = [each for each in progress.standings() if each.service in awaited]
-            if own and not ran_s and all(0 < each.desired <= each.done for each in own):
+            watched = [each for each in progress.standings() if each.service in awaited]
+            if (
+                watched
+                and not ran_s
+                and all(0 < standing.desired <= standing.done for standing in watched)
+            ):
                 ran_s = self._clock.monotonic_s()
 
         try:
@@ -239,69 +254,71 @@ class Mover:
             raise FailedPrecondition(f"{project} is not running: {why}")
         return ran_s
 
-    async def _until_published(self, projects: Iterable[ProjectSpec]) -> None:
-        """Wait until no node says that another program still gets the connections to a port."""
-        names = {f"{project.name}/{each.name}" for project in projects for each in project.services}
-        deadline_s = self._clock.monotonic_s() + _PUBLISHED_S
+    async def _wait_until_published(self, projects: Iterable[ProjectSpec]) -> None:
+        """Wait until no node reports that another program still holds a published port."""
+        names = {
+            f"{project.name}/{service.name}" for project in projects for service in project.services
+        }
+        deadline_s = self._clock.monotonic_s() + _PUBLISH_TIMEOUT_S
         while True:
             nodes = (await self._client.list_nodes()).nodes
-            found = [
+            conflicts = [
                 f"{node.record.name}: {fault.message}"
                 for node in nodes
                 for fault in node.faults
                 if fault.message.partition(UNPUBLISHED)[0] in names and UNPUBLISHED in fault.message
             ]
-            if not found:
+            if not conflicts:
                 return
             if self._clock.monotonic_s() >= deadline_s:
-                for line in found:
+                for line in conflicts:
                     self._context.warn(f"warning: {line}")
                 return
-            await self._clock.sleep(_LOOK_AGAIN_S)
+            await self._clock.sleep(_POLL_INTERVAL_S)
 
-    # --- back ---
+    # --- rollback ---
 
-    async def _take_back(self, step: Sequence[StackMove]) -> None:
-        """End on dray what was begun there, and let the Swarm go on with all of it.
+    async def _roll_back(self, step: Sequence[StackMove]) -> None:
+        """Remove what was started on dray, and restart the stopped Swarm services.
 
         Raises:
-            DeadlineExceeded: dray's tasks do not end, so what was stopped in the Swarm stays so.
+            DeadlineExceeded: dray's tasks do not stop, so the Swarm's services stay stopped.
         """
-        paused = _services(step, Move.PAUSED)
+        paused = _services_by_strategy(step, Move.PAUSED)
         try:
             async with asyncio.timeout(self._timeout_s):
                 for stack in step:
-                    await self._end(stack)
+                    await self._remove_from_dray(stack)
         except (TimeoutError, DrayError) as error:
-            names = ", ".join("/".join(each) for each in paused)
+            names = ", ".join("/".join(key) for key in paused)
             why = f" ({error.message})" if isinstance(error, DrayError) else ""
             raise DeadlineExceeded(
                 f"what dray has started does not stop{why}: {names or 'it'} must not run twice",
                 hint="see `dray ps`; then run the command again",
             ) from error
         await self._swarm.start_again(paused.values())
-        self._context.warn(f"the Swarm runs {', '.join(each.project for each in step)} again")
+        self._context.warn(f"the Swarm runs {', '.join(stack.project for stack in step)} again")
 
-    async def _end(self, stack: StackMove) -> None:
-        """End the services of a stack on dray, and its project if that has no others."""
-        own = {each.name for each in stack.services}
-        found = (await self._client.list_services(stack.project)).services
-        names = {each.record.spec.name for each in found}
-        if names <= own:
+    async def _remove_from_dray(self, stack: StackMove) -> None:
+        """Remove a stack's services from dray, and its project if that has no others."""
+        stack_names = {service.name for service in stack.services}
+        deployed = (await self._client.list_services(stack.project)).services
+        names = {service.record.spec.name for service in deployed}
+        if names <= stack_names:
             with contextlib.suppress(NotFound):
                 await self._client.remove_project(stack.project)
                 await until_gone(self._client, stack.project)
             return
-        gone = sorted(names & own)
+        gone = sorted(names & stack_names)
         removed = [f"services.{name}" for name in gone]
         await self._client.apply_project(
             ProjectSpec(stack.project), is_partial=True, removed=removed
         )
         while (await self._client.list_tasks(stack.project, gone)).tasks:
-            await self._clock.sleep(_LOOK_AGAIN_S)
+            await self._clock.sleep(_POLL_INTERVAL_S)
 
 
-def _taking(projects: Iterable[ProjectSpec], *modes: PublishMode) -> list[ProjectSpec]:
+def _with_port_takeover(projects: Iterable[ProjectSpec], *modes: PublishMode) -> list[ProjectSpec]:
     """Return projects whose ports of some modes are taken over from the Swarm."""
     return [
         dataclasses.replace(
@@ -324,16 +341,18 @@ def _taking(projects: Iterable[ProjectSpec], *modes: PublishMode) -> list[Projec
 def _with_replicas(
     step: Iterable[StackMove], services: Collection[tuple[str, str]]
 ) -> set[tuple[str, str]]:
-    """Return those of some services that run at all."""
-    idle = {(s.project, each.name) for s in step for each in s.services if each.count == "0"}
+    """Return the given services except those scaled to 0."""
+    idle = {
+        (s.project, service.name) for s in step for service in s.services if service.count == "0"
+    }
     return set(services) - idle
 
 
-def _services(step: Iterable[StackMove], move: Move) -> dict[tuple[str, str], str]:
+def _services_by_strategy(step: Iterable[StackMove], move: Move) -> dict[tuple[str, str], str]:
     """Return the ids of services that move in one way, by project and name."""
     return {
-        (stack.project, each.name): each.swarm_id
+        (stack.project, service.name): service.swarm_id
         for stack in step
-        for each in stack.services
-        if each.move is move
+        for service in stack.services
+        if service.move is move
     }

@@ -17,17 +17,17 @@ from dray.cli.swarm.engine_calls import ask_engine
 __all__ = ["read_swarm"]
 
 _MOUNTS: Final = Path("/proc/self/mounts")
-_NETWORK_KINDS: Final = frozenset(
+_NETWORK_FILE_SYSTEMS: Final = frozenset(
     {
         "ceph", "cifs", "fuse.glusterfs", "fuse.juicefs", "fuse.sshfs", "lustre", "nfs", "nfs4",
         "smb3",
     }
 )  # fmt: skip
-_OWN_NETWORKS: Final = ("host", "none", "bridge")  # each engine has them; a Swarm lists none
+_PREDEFINED_NETWORKS: Final = ("host", "none", "bridge")  # each engine has them; a Swarm lists none
 
 
 async def read_swarm(engine: Engine) -> Listing:
-    """Return what a Swarm has.
+    """Return a snapshot of the Swarm's objects.
 
     Raises:
         DrayError: This machine is no manager of one, or its engine does not answer.
@@ -35,46 +35,52 @@ async def read_swarm(engine: Engine) -> Listing:
     services = await ask_engine(engine, "GET", "/services") or []
     networks = await _networks(engine, services)
     return Listing(
-        services=tuple(_by_name(as_before(each), networks) for each in services),
-        held={text(each, "ID"): homes_before(each) for each in services if is_held(each)},
+        services=tuple(
+            _name_predefined_networks(as_before(service), networks) for service in services
+        ),
+        held={
+            text(service, "ID"): homes_before(service) for service in services if is_held(service)
+        },
         tasks=tuple(await ask_engine(engine, "GET", "/tasks") or ()),
         nodes=tuple(await ask_engine(engine, "GET", "/nodes") or ()),
         networks=tuple(networks.values()),
         configs=tuple(await ask_engine(engine, "GET", "/configs") or ()),
         secrets=tuple(await ask_engine(engine, "GET", "/secrets") or ()),
-        network_folders=await asyncio.to_thread(_network_folders),
+        network_folders=await asyncio.to_thread(_network_mount_points),
     )
 
 
 async def _networks(engine: Engine, services: list[Json]) -> dict[str, Json]:
     """Return the Swarm's networks by id, also those that it does not list."""
     listed = await ask_engine(engine, "GET", "/networks")
-    found = {text(each, "Id"): each for each in listed if text(each, "Scope") == "swarm"}
+    networks = {
+        text(network, "Id"): network for network in listed if text(network, "Scope") == "swarm"
+    }
     for service in services:
         for attached in parts(_template(service), "Networks"):
             target = text(attached, "Target")
-            if target not in found:
+            if target not in networks:
                 uri = f"/networks/{quote(target, safe='')}"
-                found[target] = await ask_engine(engine, "GET", uri)
-    return found
+                networks[target] = await ask_engine(engine, "GET", uri)
+    return networks
 
 
 def _template(service: Json) -> Json:
     return part(part(service, "Spec"), "TaskTemplate")
 
 
-def _by_name(service: Json, networks: dict[str, Json]) -> Json:
+def _name_predefined_networks(service: Json, networks: dict[str, Json]) -> Json:
     """Return a service in which an engine's own network has its name, in place of an id."""
     template = _template(service)
     targets = []
     for attached in parts(template, "Networks"):
         name = text(networks[text(attached, "Target")], "Name")
-        targets.append(attached | {"Target": name} if name in _OWN_NETWORKS else attached)
+        targets.append(attached | {"Target": name} if name in _PREDEFINED_NETWORKS else attached)
     spec = part(service, "Spec") | {"TaskTemplate": template | {"Networks": targets}}
     return service | {"Spec": spec}
 
 
-def _network_folders() -> tuple[str, ...]:
+def _network_mount_points() -> tuple[str, ...]:
     """Return where this machine has mounted network file systems."""
     mounts = (line.split(" ") for line in _MOUNTS.read_text("utf-8", "replace").splitlines())
-    return tuple(sorted(each[1] for each in mounts if each[2] in _NETWORK_KINDS))
+    return tuple(sorted(fields[1] for fields in mounts if fields[2] in _NETWORK_FILE_SYSTEMS))

@@ -1,9 +1,9 @@
-"""Has a Swarm hand its secrets over: only containers of its services are given their content.
+"""Extracts the contents of a Swarm's secrets, which the Swarm gives only to its containers.
 
-A service of one task mounts them, on this machine, and this machine's engine reads them there. The
-task's image is made here and empty; its programs are the machine's own. So no registry is asked,
-and it does not matter what the images hold that use the secrets. Content passes through the
-engine's socket alone: it is in no command line, label, log or file.
+A temporary one-task service on this host mounts them, and the local engine reads them from it. The
+task's image is empty and built here, with the host's own programs bind-mounted. So no registry is
+needed, and the images that use the secrets do not matter. The contents pass only through the
+engine's socket: never through a command line, label, log or file.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ from dray.errors import DeadlineExceeded, FailedPrecondition
 
 __all__ = ["handed_over"]
 
-_LIFE_S: Final = 120  # then the task ends by itself, if this command could not end it
-_START_S: Final = 60.0
-_LOOK_AGAIN_S: Final = 0.2
-_FOLDERS: Final = ("usr", "bin", "lib", "lib64")  # the last three may be links into the first
+_TASK_LIFETIME_S: Final = 120  # it then exits, in case this command cannot remove it
+_START_TIMEOUT_S: Final = 60.0
+_POLL_INTERVAL_S: Final = 0.2
+_SYSTEM_DIRECTORIES: Final = ("usr", "bin", "lib", "lib64")  # the last three may link into usr
 _CAT: Final = "/usr/bin/cat"
 _SLEEP: Final = "/usr/bin/sleep"
 
@@ -56,8 +56,8 @@ async def handed_over(
     """
     info = part(await ask_engine(engine, "GET", "/info"), "Swarm")
     node = text(info, "NodeID")
-    own = part(await ask_engine(engine, "GET", f"/nodes/{node}"), "Spec")
-    if text(own, "Availability") != "active":
+    node_spec = part(await ask_engine(engine, "GET", f"/nodes/{node}"), "Spec")
+    if text(node_spec, "Availability") != "active":
         raise FailedPrecondition(
             "secrets can only be read by a task of the Swarm on this machine, and the Swarm "
             "starts none here",
@@ -67,33 +67,38 @@ async def handed_over(
             ),
         )
     names = {text(each, "ID"): text(part(each, "Spec"), "Name") for each in listed}
-    places = await asyncio.to_thread(_places)
-    spec = _spec(node, names, places)
-    async with _image(engine, places) as image, _task(engine, clock, spec, image) as container:
+    directories = await asyncio.to_thread(_system_directories)
+    spec = _helper_service_spec(node, names, directories)
+    async with (
+        _temporary_image(engine, directories) as image,
+        _temporary_service(engine, clock, spec, image) as container,
+    ):
         return {
-            name: await _read(engine, container, f"/run/secrets/{own_id}")
-            for own_id, name in names.items()
+            name: await _read_file(engine, container, f"/run/secrets/{secret_id}")
+            for secret_id, name in names.items()
         }
 
 
-def _places() -> dict[str, bool]:
-    """Return the folders of this machine's programs, and whether each is a link into /usr."""
-    found = {name: Path("/") / name for name in _FOLDERS}
-    return {name: path.is_symlink() for name, path in found.items() if path.is_dir()}
+def _system_directories() -> dict[str, bool]:
+    """Return the host's program directories, and whether each is a symlink into /usr."""
+    paths = {name: Path("/") / name for name in _SYSTEM_DIRECTORIES}
+    return {name: path.is_symlink() for name, path in paths.items() if path.is_dir()}
 
 
 @contextlib.asynccontextmanager
-async def _image(engine: Engine, places: Mapping[str, bool]) -> AsyncGenerator[str, None]:
-    """Give the id of an image that has places for the machine's own programs alone."""
+async def _temporary_image(
+    engine: Engine, directories: Mapping[str, bool]
+) -> AsyncGenerator[str, None]:
+    """Yield the id of a temporary image with only mount points for the host's programs."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
-        for name, is_link in places.items():
-            place = tarfile.TarInfo(name)
+        for name, is_link in directories.items():
+            entry = tarfile.TarInfo(name)
             if is_link:
-                place.type, place.linkname = tarfile.SYMTYPE, f"usr/{name}"
+                entry.type, entry.linkname = tarfile.SYMTYPE, f"usr/{name}"
             else:
-                place.type, place.mode = tarfile.DIRTYPE, 0o755
-            archive.addfile(place)
+                entry.type, entry.mode = tarfile.DIRTYPE, 0o755
+            archive.addfile(entry)
     name = f"dray-import:{secrets.token_hex(8)}"
     repository, _, tag = name.partition(":")
     uri = query("/images/create", fromSrc="-", repo=repository, tag=tag)
@@ -104,26 +109,33 @@ async def _image(engine: Engine, places: Mapping[str, bool]) -> AsyncGenerator[s
         await ask_engine(engine, "DELETE", query(f"/images/{name}", force="1"))
 
 
-def _spec(node: str, names: Mapping[str, str], places: Mapping[str, bool]) -> Json:
+def _helper_service_spec(
+    node: str, names: Mapping[str, str], directories: Mapping[str, bool]
+) -> Json:
     """Return a service that has secrets, each under its id, and no image yet."""
     return {
         "Name": f"dray-import-{secrets.token_hex(8)}",
         "TaskTemplate": {
             "ContainerSpec": {
-                "Command": [_SLEEP, str(_LIFE_S)],
+                "Command": [_SLEEP, str(_TASK_LIFETIME_S)],
                 "StopSignal": "SIGKILL",
                 "Mounts": [
-                    {"Type": "bind", "Source": f"/{each}", "Target": f"/{each}", "ReadOnly": True}
-                    for each, is_link in places.items()
+                    {
+                        "Type": "bind",
+                        "Source": f"/{directory}",
+                        "Target": f"/{directory}",
+                        "ReadOnly": True,
+                    }
+                    for directory, is_link in directories.items()
                     if not is_link
                 ],
                 "Secrets": [
                     {
-                        "File": {"Name": own_id, "UID": "0", "GID": "0", "Mode": 0o400},
-                        "SecretID": own_id,
+                        "File": {"Name": secret_id, "UID": "0", "GID": "0", "Mode": 0o400},
+                        "SecretID": secret_id,
                         "SecretName": name,
                     }
-                    for own_id, name in names.items()
+                    for secret_id, name in names.items()
                 ],
             },
             "Placement": {"Constraints": [f"node.id == {node}"]},
@@ -135,45 +147,49 @@ def _spec(node: str, names: Mapping[str, str], places: Mapping[str, bool]) -> Js
 
 
 @contextlib.asynccontextmanager
-async def _task(engine: Engine, clock: Clock, spec: Json, image: str) -> AsyncGenerator[str, None]:
-    """Give the id of the container of a service's only task."""
+async def _temporary_service(
+    engine: Engine, clock: Clock, spec: Json, image: str
+) -> AsyncGenerator[str, None]:
+    """Create a one-task service, yield its container's id, and remove it afterwards."""
     spec["TaskTemplate"]["ContainerSpec"]["Image"] = image
-    own_id = text(await ask_engine(engine, "POST", "/services/create", spec), "ID")
+    service_id = text(await ask_engine(engine, "POST", "/services/create", spec), "ID")
     try:
-        yield await _container(engine, clock, own_id)
+        yield await _wait_for_container(engine, clock, service_id)
     finally:
-        await ask_engine(engine, "DELETE", f"/services/{own_id}")
-        await _gone(engine, clock, own_id)
+        await ask_engine(engine, "DELETE", f"/services/{service_id}")
+        await _wait_until_gone(engine, clock, service_id)
 
 
-async def _container(engine: Engine, clock: Clock, service: str) -> str:
+async def _wait_for_container(engine: Engine, clock: Clock, service: str) -> str:
     """Return the id of the container of a service's only task, when it runs."""
-    deadline_s = clock.monotonic_s() + _START_S
-    said = "no task has started"
+    deadline_s = clock.monotonic_s() + _START_TIMEOUT_S
+    reason = "no task has started"
     while clock.monotonic_s() < deadline_s:
         for task in await tasks_of(engine, service):
             status = part(task, "Status")
-            said = text(status, "Err") or text(status, "Message") or text(status, "State")
+            reason = text(status, "Err") or text(status, "Message") or text(status, "State")
             if text(status, "State") == "running":
                 return container_of(task)
             if text(status, "State") in ("failed", "rejected", "complete"):
-                raise FailedPrecondition(f"cannot read the Swarm's secrets: {said}")
-        await clock.sleep(_LOOK_AGAIN_S)
-    raise DeadlineExceeded(f"the Swarm's secrets were not available within {_START_S:g} s: {said}")
+                raise FailedPrecondition(f"cannot read the Swarm's secrets: {reason}")
+        await clock.sleep(_POLL_INTERVAL_S)
+    raise DeadlineExceeded(
+        f"the Swarm's secrets were not available within {_START_TIMEOUT_S:g} s: {reason}"
+    )
 
 
-async def _gone(engine: Engine, clock: Clock, service: str) -> None:
-    """Wait until a removed service has no task: its image is in use as long."""
-    deadline_s = clock.monotonic_s() + _START_S
+async def _wait_until_gone(engine: Engine, clock: Clock, service: str) -> None:
+    """Wait until a removed service has no task; until then its image is in use."""
+    deadline_s = clock.monotonic_s() + _START_TIMEOUT_S
     while await tasks_of(engine, service) and clock.monotonic_s() < deadline_s:
-        await clock.sleep(_LOOK_AGAIN_S)
+        await clock.sleep(_POLL_INTERVAL_S)
 
 
-async def _read(engine: Engine, container: str, path: str) -> bytes:
+async def _read_file(engine: Engine, container: str, path: str) -> bytes:
     """Return a file's content in a container."""
-    asked = {"AttachStdout": True, "AttachStderr": True, "User": "0", "Cmd": [_CAT, path]}
-    made = await ask_engine(engine, "POST", f"/containers/{container}/exec", asked)
-    uri = f"/exec/{text(made, 'Id')}"
+    request = {"AttachStdout": True, "AttachStderr": True, "User": "0", "Cmd": [_CAT, path]}
+    created = await ask_engine(engine, "POST", f"/containers/{container}/exec", request)
+    uri = f"/exec/{text(created, 'Id')}"
     stream = await engine.ask("POST", f"{uri}/start", body=b'{"Detach": false, "Tty": false}')
     status = (await ask_engine(engine, "GET", f"{uri}/json")).get("ExitCode")
     if stream.status >= 400 or status != 0:

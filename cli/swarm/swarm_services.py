@@ -17,36 +17,38 @@ from dray.errors import DeadlineExceeded
 
 __all__ = ["SwarmServices"]
 
-_LOOK_AGAIN_S: Final = 0.1
-_ENDED: Final = frozenset({"complete", "shutdown", "failed", "rejected", "remove", "orphaned"})
+_POLL_INTERVAL_S: Final = 0.1
+_FINISHED_STATES: Final = frozenset(
+    {"complete", "shutdown", "failed", "rejected", "remove", "orphaned"}
+)
 
 
 class SwarmServices:
     """The services of a Swarm, by id."""
 
     def __init__(self, engine: Engine, clock: Clock, timeout_s: float) -> None:
-        """Ask the engine of a manager; tasks may take so long to end."""
+        """Use a Swarm manager's engine; `timeout_s` bounds the wait for tasks to stop."""
         self._engine = engine
         self._clock = clock
         self._timeout_s = timeout_s
 
     async def stop(self, services: Collection[str]) -> None:
-        """End all tasks of services, which stay there and remember how and where they were.
+        """Stop all tasks of services, saving each service's spec and data nodes in its labels.
 
         Raises:
-            DeadlineExceeded: Some go on.
+            DeadlineExceeded: Some tasks are still running.
         """
         listing = await read_swarm(self._engine)
-        for service in await self._listed(services):
+        for service in await self._fetch(services):
             if not is_held(service):
                 homes = data_of(service, listing).homes
-                held = home_constraints(service, listing)
-                await self._update(service, stopped_spec(part(service, "Spec"), homes, held))
-        await self._until_ended(services)
+                pins = home_constraints(service, listing)
+                await self._update(service, stopped_spec(part(service, "Spec"), homes, pins))
+        await self._wait_until_stopped(services)
 
     async def start_again(self, services: Collection[str]) -> None:
-        """Let stopped services go on as they were."""
-        for service in await self._listed(services):
+        """Restore stopped services to their saved specs."""
+        for service in await self._fetch(services):
             if is_held(service):
                 await self._update(service, part(as_before(service), "Spec"))
 
@@ -56,25 +58,25 @@ class SwarmServices:
         Raises:
             DeadlineExceeded: Some go on.
         """
-        for service in await self._listed(services):
+        for service in await self._fetch(services):
             await ask_engine(self._engine, "DELETE", f"/services/{text(service, 'ID')}")
-        await self._until_ended(services)
+        await self._wait_until_stopped(services)
 
-    async def _listed(self, services: Collection[str]) -> list[Json]:
-        found: list[Any] = await ask_engine(self._engine, "GET", "/services") or []
-        return [each for each in found if text(each, "ID") in services]
+    async def _fetch(self, services: Collection[str]) -> list[Json]:
+        listed: list[Any] = await ask_engine(self._engine, "GET", "/services") or []
+        return [service for service in listed if text(service, "ID") in services]
 
     async def _update(self, service: Json, spec: Json) -> None:
         version = part(service, "Version").get("Index", 0)
         uri = query(f"/services/{text(service, 'ID')}/update", version=str(version))
         await ask_engine(self._engine, "POST", uri, spec)
 
-    async def _until_ended(self, services: Collection[str]) -> None:
+    async def _wait_until_stopped(self, services: Collection[str]) -> None:
         deadline_s = self._clock.monotonic_s() + self._timeout_s
         while running := [
             task
             for task in await tasks_of(self._engine, *services)
-            if text(task, "NodeID") and text(part(task, "Status"), "State") not in _ENDED
+            if text(task, "NodeID") and text(part(task, "Status"), "State") not in _FINISHED_STATES
         ]:
             if self._clock.monotonic_s() >= deadline_s:
                 node = text(running[0], "NodeID")
@@ -83,4 +85,4 @@ class SwarmServices:
                     f"s, one of them on its node {node}",
                     hint="see `docker node ls`",
                 )
-            await self._clock.sleep(_LOOK_AGAIN_S)
+            await self._clock.sleep(_POLL_INTERVAL_S)

@@ -1,1 +1,1 @@
-"""How commands wait until the cluster is as it was asked to be."""
+"""Waits for the cluster to reach the state that a command requested, and reports the result."""

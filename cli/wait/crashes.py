@@ -1,4 +1,4 @@
-"""Follows the restarts of services while a command waits for them. Pure."""
+"""Tracks restarts and crash loops of services while a command waits for them. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CRASH_LOOP_WAIT_S: Final = 60.0
 
 
 @dataclass(slots=True)
-class _Seen:
+class _RestartHistory:
     """What was seen of one service.
 
     Attributes:
@@ -37,14 +37,14 @@ class Crashes:
 
     def __init__(self) -> None:
         """Start with none."""
-        self._seen: dict[str, _Seen] = {}
+        self._seen: dict[str, _RestartHistory] = {}
 
     def see(self, service: Service, now_s: float) -> None:
         """Take the newest state of a service. Jobs are left to their own limit of attempts."""
         if service.record.spec.mode.kind in JOB_KINDS:
             return
         restarts = sum(count.restarts for count in service.slots)
-        seen = self._seen.setdefault(service.record.spec.name, _Seen(restarts))
+        seen = self._seen.setdefault(service.record.spec.name, _RestartHistory(restarts))
         added = max(0, restarts - seen.restarts)
         seen.restarts, seen.new_restarts = restarts, seen.new_restarts + added
         if not any(count.crash_looping for count in service.slots):

@@ -1,4 +1,4 @@
-"""Reports the tasks that stay on a drained node, and why."""
+"""Predicts which tasks could not move off a node if it were drained."""
 
 from __future__ import annotations
 
@@ -12,32 +12,35 @@ if TYPE_CHECKING:
 
 __all__ = ["stays"]
 
-_THERE: Final = frozenset({SlotState.RUNNING, SlotState.STARTING, SlotState.UNHEALTHY})
+_ACTIVE_STATES: Final = frozenset({SlotState.RUNNING, SlotState.STARTING, SlotState.UNHEALTHY})
 
 
 async def stays(client: Client, node: str) -> str:
-    """Return which tasks could not leave a node if it were drained now; empty: all can.
+    """Describe the tasks that could not leave a node if it were drained now; empty if all can.
 
-    To be asked before the drain: once tasks move, nobody can tell those that do from those that
-    stay.
+    Call this before the drain: once tasks are moving, they cannot be told from those that stay.
 
     Args:
         client: A client of the cluster.
-        node: The node, by its name or id.
+        node: The node's name or id.
     """
     from dray.client import Write
 
-    found = (await client.get_node(node)).node
-    if found is None or found.record.availability is Availability.DRAIN:
+    existing = (await client.get_node(node)).node
+    if existing is None or existing.record.availability is Availability.DRAIN:
         return ""
     plan = await client.update_node(node, Write(dry_run=True), availability=Availability.DRAIN)
     if plan.header.is_observed is False:
         return ""  # there is no leader that could say
     leaving = {
-        each.slot for each in plan.actions if each.to_node or each.kind is PlannedActionKind.STOP
+        action.slot
+        for action in plan.actions
+        if action.to_node or action.kind is PlannedActionKind.STOP
     }
     tasks = (await client.list_tasks(node=node)).tasks
-    left = [each.slot for each in tasks if each.state in _THERE and each.slot not in leaving]
+    left = [
+        task.slot for task in tasks if task.state in _ACTIVE_STATES and task.slot not in leaving
+    ]
     if not left:
         return ""
     services = list(dict.fromkeys(f"{slot.project}/{slot.service}" for slot in left))

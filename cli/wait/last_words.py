@@ -1,4 +1,4 @@
-"""Shows what tasks that do not stay up wrote last."""
+"""Fetches the last log lines of tasks that keep exiting, to show after a failed wait."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ if TYPE_CHECKING:
 
 __all__ = ["last_words"]
 
-SERVICES_MAX: Final = 3  # their lines fit a terminal, and the first one is mostly the cause
+SERVICES_MAX: Final = 3  # they fit a terminal, and the first is usually the cause
 LINES_MAX: Final = 5
-WITHIN_S: Final = 5.0  # the person has waited for as long as was asked for
+WITHIN_S: Final = 5.0  # short: the user has already waited out the command's timeout
 
 
 async def last_words(client: Client, project: str, services: Sequence[str]) -> list[str]:
@@ -27,23 +27,25 @@ async def last_words(client: Client, project: str, services: Sequence[str]) -> l
         project: Their project.
         services: Those that are not as they should be, the most important first.
     """
-    asked = (_of_service(client, project, each) for each in services[:SERVICES_MAX])
+    fetches = (_fetch_service_tail(client, project, service) for service in services[:SERVICES_MAX])
     try:
         async with asyncio.timeout(WITHIN_S):
-            return [line for lines in await asyncio.gather(*asked) for line in lines]
+            return [line for lines in await asyncio.gather(*fetches) for line in lines]
     except TimeoutError:
         return []
 
 
-async def _of_service(client: Client, project: str, service: str) -> list[str]:
+async def _fetch_service_tail(client: Client, project: str, service: str) -> list[str]:
     try:
         reply = await client.explain_service(project, service, LINES_MAX)
     except DrayError:
-        return []  # the command has said what became of it; this only adds to that
-    return next((_lines(each) for each in reply.restarting if each.log_lines), [])
+        return []  # the failure itself was reported; this is only extra
+    return next(
+        (_format_tail(restarting) for restarting in reply.restarting if restarting.log_lines), []
+    )
 
 
-def _lines(found: RestartExplanation) -> list[str]:
-    slot = f"{found.slot.service}.{found.slot.slot}"
-    texts = [each.line.decode(errors="replace").rstrip("\r") for each in found.log_lines]
-    return [f"last output of {slot} on {found.node}:", *(f"    {text}" for text in texts)]
+def _format_tail(explanation: RestartExplanation) -> list[str]:
+    slot = f"{explanation.slot.service}.{explanation.slot.slot}"
+    texts = [entry.line.decode(errors="replace").rstrip("\r") for entry in explanation.log_lines]
+    return [f"last output of {slot} on {explanation.node}:", *(f"    {text}" for text in texts)]

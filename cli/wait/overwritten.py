@@ -1,8 +1,8 @@
-"""Tells two concurrent `dray up` of one project about each other.
+"""Warns when two concurrent `dray up` commands for one project overwrite each other.
 
-Of two files that are applied at the same moment the later one stands. Which came first is said by
-the cluster's own times: how much later than the revision that it replaced was this one made, and
-how long ago was the file read? So the clock of this machine may be wrong.
+Of two files applied at about the same time, the later one wins. A conflict is detected from
+durations alone: the time between the two revisions by the cluster's clock, and the time since the
+file was read. So the local clock may be wrong.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 
 __all__ = ["tell_overwritten", "was_replaced"]
 
-ASKED_MAX: Final = 50  # services of one project: nobody reads more, and each is a call
+ASKED_MAX: Final = 50  # each takes a call, and nobody reads more
 _CHANGED: Final = (ChangeKind.REPLACED, ChangeKind.UPDATED)
 _GONE: Final = (ChangeKind.REMOVED, ChangeKind.KEPT)
-_RESTART: Final = "x-dray restart"  # the same file, with new tasks
+_RESTART_PATH: Final = "x-dray restart"  # the same file, with new tasks
 
 
 async def tell_overwritten(
@@ -34,7 +34,7 @@ async def tell_overwritten(
     changes: Sequence[ServiceChange],
     read_ago_s: float,
 ) -> None:
-    """Tell which changes of others, made since the file was read, this one has replaced.
+    """Warn about changes by others, made since the file was read, that this apply replaced.
 
     Args:
         client: The cluster.
@@ -43,26 +43,26 @@ async def tell_overwritten(
         changes: What that did.
         read_ago_s: How long before the answer the file was read, seconds.
     """
-    with contextlib.suppress(DrayError):  # the write is done: what is told of it can be missing
-        for each in [each for each in changes if each.kind in _CHANGED][:ASKED_MAX]:
-            own, old = [
-                (await client.get_service(project, each.service, number)).service
-                for number in (each.revision, each.old_revision)
+    with contextlib.suppress(DrayError):  # the write succeeded; the warning is optional
+        for change in [change for change in changes if change.kind in _CHANGED][:ASKED_MAX]:
+            new, old = [
+                (await client.get_service(project, change.service, number)).service
+                for number in (change.revision, change.old_revision)
             ]
-            if own is None or old is None:
+            if new is None or old is None:
                 continue
-            if own.record.created_unix_s - old.record.created_unix_s >= read_ago_s:
+            if new.record.created_unix_s - old.record.created_unix_s >= read_ago_s:
                 continue
-            what = f"{project}/{each.service} had been changed by somebody else"
+            what = f"{project}/{change.service} had been changed by somebody else"
             context.warn(f"warning: {what} since this file was read; this file overwrites that:")
-            for line in await _differences(client, project, each.service, 0, each.old_revision):
+            for line in await _differences(client, project, change.service, 0, change.old_revision):
                 context.warn(line)
 
 
 async def was_replaced(
     client: Client, context: Context, project: str, changes: Sequence[ServiceChange]
 ) -> bool:
-    """Return whether others have changed what was applied since; it is told.
+    """Return whether others have changed the applied services since, and warn if so.
 
     Args:
         client: The cluster.
@@ -70,28 +70,28 @@ async def was_replaced(
         project: What was applied.
         changes: What that did.
     """
-    is_found = False
+    is_replaced = False
     with contextlib.suppress(DrayError):
-        for each in [each for each in changes if each.kind not in _GONE][:ASKED_MAX]:
-            name = f"{project}/{each.service}"
+        for change in [change for change in changes if change.kind not in _GONE][:ASKED_MAX]:
+            name = f"{project}/{change.service}"
             try:
-                service = (await client.get_service(project, each.service)).service
+                service = (await client.get_service(project, change.service)).service
             except NotFound:
                 context.warn(f"{name} was removed by somebody else meanwhile")
-                is_found = True
+                is_replaced = True
                 continue
-            newest = service.record.revision if service is not None else each.revision
-            if newest <= each.revision:
+            newest = service.record.revision if service is not None else change.revision
+            if newest <= change.revision:
                 continue
-            lines = await _differences(client, project, each.service, each.revision, newest)
+            lines = await _differences(client, project, change.service, change.revision, newest)
             if lines:
                 context.warn(
                     f"{name} was changed by somebody else meanwhile, and differs from this file:"
                 )
-                is_found = True
+                is_replaced = True
             for line in lines:
                 context.warn(line)
-    return is_found
+    return is_replaced
 
 
 async def _differences(
@@ -102,5 +102,5 @@ async def _differences(
         reply = await client.diff_revisions(project, service, before or after - 1, after)
     except NotFound:  # its first one, or the one before is no longer kept
         return []
-    found = tuple(each for each in reply.changes if each.path != _RESTART)
-    return change_lines(project, [ServiceChange(service, ChangeKind.UPDATED, changes=found)])[1:]
+    changes = tuple(change for change in reply.changes if change.path != _RESTART_PATH)
+    return change_lines(project, [ServiceChange(service, ChangeKind.UPDATED, changes=changes)])[1:]

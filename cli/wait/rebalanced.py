@@ -1,4 +1,4 @@
-"""Waits until the moves are over that even out the nodes."""
+"""Waits until a rebalancing run has finished moving tasks."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ LOOK_S: Final = 0.5
 
 
 async def finish(client: Client, context: Context, run_id: RequestId, limit_s: float) -> ExitCode:
-    """Show how far the moves are until they are over, then what came of them.
+    """Show a rebalancing run's progress until it ends, then its result.
 
     Args:
         client: The cluster.
         context: Where to write.
-        run_id: The moves.
-        limit_s: How long to wait.
+        run_id: The run.
+        limit_s: The timeout.
     """
     try:
         async with asyncio.timeout(limit_s):
             with StatusLine(context.err) as line:
-                run = await _ended(client, run_id, line)
+                run = await _wait_for_run(client, run_id, line)
     except TimeoutError:
         context.warn(f"not done after {limit_s:g} s; the cluster continues")
         return ExitCode.TIMED_OUT
@@ -47,7 +47,7 @@ async def finish(client: Client, context: Context, run_id: RequestId, limit_s: f
     return ExitCode.ROLLED_BACK if run.failed else ExitCode.CONVERGED
 
 
-async def _ended(client: Client, run_id: RequestId, line: StatusLine) -> RebalanceRun | None:
+async def _wait_for_run(client: Client, run_id: RequestId, line: StatusLine) -> RebalanceRun | None:
     """Return the run when it has ended; None: another one has taken its place."""
     is_known = False
     while True:

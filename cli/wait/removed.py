@@ -1,4 +1,4 @@
-"""Waits until a project is gone."""
+"""Waits until a removed project, or the tasks of removed services, are gone."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 __all__ = ["after_removal", "until_ended", "until_gone"]
 
-_LOOK_AGAIN_S: Final = 0.5
+_POLL_INTERVAL_S: Final = 0.5
 
 T = TypeVar("T")
 
@@ -26,22 +26,22 @@ async def after_removal(
     timeout_s: float,
     call: Callable[[], Awaitable[T]],
 ) -> T:
-    """Return what a call answers; one that comes while the project is being removed waits.
+    """Make a call; if it fails because the project is being removed, wait and retry once.
 
     Args:
         client: A client of the cluster.
-        context: Told that there is something to wait for.
+        context: Receives the message about the wait.
         project: The project.
-        timeout_s: How long its removal is waited for.
-        call: Asks for the project again; called again when the last one is gone.
+        timeout_s: How long to wait for the removal.
+        call: The call that creates or changes the project.
 
     Raises:
-        FailedPrecondition: The call was refused for another reason, or the project is still there.
+        FailedPrecondition: The call was refused for another reason, or the project still exists.
     """
     try:
         return await call()
     except FailedPrecondition as refused:
-        if not await _is_going(client, project):
+        if not await _is_being_removed(client, project):
             raise
         context.warn(f"project {project} is being removed: waiting for that")
         try:
@@ -52,41 +52,41 @@ async def after_removal(
     return await call()
 
 
-async def _is_going(client: Client, project: str) -> bool:
+async def _is_being_removed(client: Client, project: str) -> bool:
     """Return whether a project is being removed, or has gone just now."""
     try:
-        found = (await client.get_project(project)).project
+        summary = (await client.get_project(project)).project
     except NotFound:
         return True
-    return found is not None and found.is_removing
+    return summary is not None and summary.is_removing
 
 
 async def until_gone(
     client: Client, project: str, say: Callable[[str], None] = lambda _: None
 ) -> None:
-    """Wait for the project's end: a watch tells it, or that it was gone before.
+    """Watch a project until it no longer exists.
 
     Args:
         client: The cluster.
         project: The project.
-        say: Gets what is waited for.
+        say: Receives progress messages.
     """
     from dray.cli.views.text import counted
     from dray.views import WatchKind
 
-    is_there = False
+    exists = False
     async for reply in client.watch([WatchKind.PROJECT], project, is_patient=True):
         if reply.is_reset:
-            is_there = False
+            exists = False
         for change in reply.changes:
             if change.project is not None and change.is_deleted:
                 return
             if change.project is not None:
-                is_there = True
-                left = sum(each.count for each in change.project.slots)
+                exists = True
+                left = sum(slot.count for slot in change.project.slots)
                 what = f"{counted(left, 'container')} still stopping" if left else "cleaning up"
                 say(f"project {project}: {what}")
-        if reply.is_complete and not is_there:
+        if reply.is_complete and not exists:
             return
 
 
@@ -103,4 +103,4 @@ async def until_ended(
         if not left:
             return
         say(f"{', '.join(services)}: {counted(left, 'container')} still stopping")
-        await SystemClock().sleep(_LOOK_AGAIN_S)
+        await SystemClock().sleep(_POLL_INTERVAL_S)

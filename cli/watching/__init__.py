@@ -1,1 +1,1 @@
-"""`dray up --watch`: brings changed files of this machine into running services."""
+"""Implements `dray up --watch`, which syncs changed local files into running services."""

@@ -1,4 +1,4 @@
-"""Keeps the files in running containers as they are on this machine."""
+"""Syncs local files into running containers, including containers that start later."""
 
 from __future__ import annotations
 
@@ -24,86 +24,86 @@ if TYPE_CHECKING:
 __all__ = ["Containers"]
 
 PIECE_BYTES: Final = 65_536
-SAID_BYTES_MAX: Final = 300  # of what a command wrote that has failed
-_RUNS: Final = (SlotState.RUNNING, SlotState.UNHEALTHY)
+SAID_BYTES_MAX: Final = 300  # of a failed command's output
+_RUNNING_STATES: Final = (SlotState.RUNNING, SlotState.UNHEALTHY)
 
 
 class Containers:
-    """What the containers of a project have got since their images were built.
+    """The changes synced to a project's containers since their images were built.
 
-    A new container, after a crash or a move, gets all of it.
+    A new container, after a crash or a move, gets all of them.
     """
 
     def __init__(self, project: str, say: Callable[[str], None]) -> None:
-        """Begin without files; `say` is told what goes where."""
+        """Start without changes; `say` receives progress messages."""
         self._project = project
         self._say = say
-        self._all: dict[str, Work] = {}
-        self._known: set[tuple[TaskId, int]] = set()  # have all of it
-        self._failed: set[tuple[TaskId, int]] = set()  # and that was told
+        self._accumulated: dict[str, Work] = {}
+        self._synced: set[tuple[TaskId, int]] = set()  # up to date
+        self._failed: set[tuple[TaskId, int]] = set()  # their failure was reported
 
     def forget(self, service: str) -> None:
         """Forget the files of a service: its new image has them."""
-        self._all.pop(service, None)
+        self._accumulated.pop(service, None)
 
     @property
     def is_empty(self) -> bool:
         """Whether a new container needs nothing."""
-        return not self._all
+        return not self._accumulated
 
     def take(self, works: Mapping[str, Work]) -> None:
-        """Take changes, for new containers as well."""
+        """Add changes to those that new containers get."""
         for service, work in works.items():
-            all_of_it = self._all.setdefault(service, Work())
-            all_of_it.removals = (all_of_it.removals - work.copies.keys()) | work.removals
-            all_of_it.copies |= work.copies
-            all_of_it.commands |= work.commands
+            total = self._accumulated.setdefault(service, Work())
+            total.removals = (total.removals - work.copies.keys()) | work.removals
+            total.copies |= work.copies
+            total.commands |= work.commands
             for path in work.removals:
-                all_of_it.copies.pop(path, None)
+                total.copies.pop(path, None)
 
     async def bring(self, client: Client, works: Mapping[str, Work]) -> None:
-        """Bring changes that were taken to the containers that run, and to new ones all of them.
+        """Sync the given changes to running containers, and all changes so far to new ones.
 
         Raises:
-            DrayError: The cluster does not answer. The next time each container gets all.
+            DrayError: The cluster does not respond. The next call syncs everything again.
         """
         try:
-            tasks = (await client.list_tasks(self._project, sorted(self._all))).tasks
+            tasks = (await client.list_tasks(self._project, sorted(self._accumulated))).tasks
         except DrayError:
-            self._known.clear()
+            self._synced.clear()
             raise
         for task in tasks:
-            if task.state in _RUNS and task.task_id and task.observed:
-                await self._bring(client, task, works.get(task.slot.service))
+            if task.state in _RUNNING_STATES and task.task_id and task.observed:
+                await self._sync_task(client, task, works.get(task.slot.service))
 
-    async def _bring(self, client: Client, task: Task, news: Work | None) -> None:
+    async def _sync_task(self, client: Client, task: Task, latest: Work | None) -> None:
         assert task.task_id is not None
         assert task.observed is not None
         key = (task.task_id, task.observed.attempt)
-        work = news if key in self._known else self._all[task.slot.service]
+        work = latest if key in self._synced else self._accumulated[task.slot.service]
         if work is None:
             return
         where = f"{task.slot.service}.{task.slot.slot}"
         target = TaskTarget(task.task_id, task.slot.project)
-        self._known.discard(key)
+        self._synced.discard(key)
         try:
             obstacles, removals = _split_removals(work)
             await _remove(client, target, obstacles)
             if work.copies:
                 await _copy(client, target, work.copies)
             await _remove(client, target, removals)
-            self._known.add(key)
+            self._synced.add(key)
             for command, user in work.commands.items():
                 await _run(client, target, command, user)
         except DrayError as error:
-            if news is not None or key not in self._failed:  # else it was tried again
+            if latest is not None or key not in self._failed:  # do not repeat it on retries
                 self._say(f"{where}: {error}")
             self._failed.add(key)
-            if not error.retryable:  # an image without `rm`, perhaps: only a change may help
-                self._known.add(key)
+            if not error.retryable:  # such as an image without `rm`: wait for a change
+                self._synced.add(key)
             return
         self._failed.discard(key)
-        names = [os.path.basename(each) for each in (*work.copies.values(), *work.removals)]
+        names = [os.path.basename(path) for path in (*work.copies.values(), *work.removals)]
         if names:
             what = names[0] if len(names) == 1 else f"{len(names)} files"
             self._say(f"{where}: {what} updated")
@@ -168,10 +168,12 @@ async def _run(client: Client, target: TaskTarget, command: tuple[str, ...], use
     Raises:
         DrayError: It cannot be run, or fails.
     """
-    said = b""
+    output_tail = b""
     async with client.exec(ExecStart(target, command, user=user)) as session:
         async for output in session.output():
-            said = (said + (output.stdout or b"") + (output.stderr or b""))[-SAID_BYTES_MAX:]
+            output_tail = (output_tail + (output.stdout or b"") + (output.stderr or b""))[
+                -SAID_BYTES_MAX:
+            ]
             if output.exit_code:
-                text = said.decode(errors="replace").strip()
+                text = output_tail.decode(errors="replace").strip()
                 raise DrayError(f"{command[0]} failed with status {output.exit_code}: {text}")

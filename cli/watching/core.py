@@ -1,4 +1,4 @@
-"""Says what a change of a file means for which service, by `develop.watch`. Pure."""
+"""Maps changed files to the actions that each service's `develop.watch` rules require. Pure."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ class Rule:
 
     Attributes:
         service: Its service.
-        path: What is watched, absolute.
-        action: As the file has it: "sync", "rebuild" …
-        target: Where it goes in the container.
-        ignore: Patterns of `.dockerignore`, relative to `path`.
-        include: Only what these match; empty: all.
-        is_first: All of it is copied at the start, too.
-        command: Runs in the container after a copy; empty: nothing does.
-        user: Who runs it; empty: the container's user.
-        mounts: Where the service has volumes and other mounts.
+        path: The watched path, absolute.
+        action: As in the file: "sync", "rebuild" …
+        target: The destination in the container.
+        ignore: Patterns in `.dockerignore` syntax, relative to `path`.
+        include: If not empty, only paths that match these patterns count.
+        is_first: `initial_sync`: all files are also copied at the start.
+        command: Runs in the container after a sync; empty for none.
+        user: The user that runs it; empty for the container's.
+        mounts: The targets of the service's volumes and other mounts.
     """
 
     service: str
@@ -42,37 +42,40 @@ class Rule:
     mounts: tuple[str, ...] = ()
 
     def takes(self, path: str) -> bool:
-        """Return whether it is about a path."""
+        """Return whether the rule applies to a path."""
         if path != self.path and not path.startswith(f"{self.path.rstrip('/')}/"):
             return False
         inner = posixpath.relpath(path, self.path)
-        is_wanted = not self.include or inner == "." or _is_matched(inner, self.include)
-        return is_wanted and not _is_matched(inner, self.ignore)
+        is_wanted = not self.include or inner == "." or _matches_patterns(inner, self.include)
+        return is_wanted and not _matches_patterns(inner, self.ignore)
 
     def place(self, path: str) -> str:
         """Return where a path goes in the container."""
         return posixpath.normpath(posixpath.join(self.target, posixpath.relpath(path, self.path)))
 
     def loses(self, path: str) -> bool:
-        """Return whether the container loses what a path that is gone was copied to.
+        """Return whether deleting a local path should delete its copy in the container.
 
-        Not when all that is watched has gone, and never a whole volume: its data is no copy.
+        Not if the watched path itself is gone, and never an entire volume, whose data is not a
+        copy.
         """
-        place = f"{self.place(path)}/"
-        return path != self.path and not any(f"{each}/".startswith(place) for each in self.mounts)
+        destination = f"{self.place(path)}/"
+        return path != self.path and not any(
+            f"{mount}/".startswith(destination) for mount in self.mounts
+        )
 
 
 @dataclass(slots=True)
 class Work:
-    """What changes mean for one service: the first of these that is set covers those below.
+    """The actions for one service; the first field that is set supersedes those below it.
 
     Attributes:
-        is_built: Its image is built again.
-        is_deployed: It gets new tasks, with files that they find when they start.
-        is_restarted: It gets new tasks.
-        copies: Files that its containers get: paths here by paths there.
-        removals: Paths that its containers lose.
-        commands: What runs in them after that: commands with their users.
+        is_built: Rebuild its image.
+        is_deployed: Replace its tasks, with the files present from the start.
+        is_restarted: Replace its tasks.
+        copies: The files to copy: local paths by container path.
+        removals: The container paths to delete.
+        commands: The commands to run afterwards, each with its user.
     """
 
     is_built: bool = False
@@ -86,27 +89,29 @@ class Work:
 def rules_of(config: Mapping[str, Any], services: Iterable[str] = ()) -> tuple[Rule, ...]:
     """Return the rules of a canonical config, of some services or of all."""
     wanted = frozenset(services)
-    found = []
+    rules = []
     for name, service in config["services"].items():
-        mounts = tuple(posixpath.normpath(each["target"]) for each in service.get("volumes") or ())
-        for each in (service.get("develop") or {}).get("watch") or ():
+        mounts = tuple(
+            posixpath.normpath(volume["target"]) for volume in service.get("volumes") or ()
+        )
+        for entry in (service.get("develop") or {}).get("watch") or ():
             if wanted and name not in wanted:
                 continue
-            hook = each.get("exec") or {}
+            hook = entry.get("exec") or {}
             rule = Rule(
                 name,
-                each["path"],
-                each["action"],
-                each.get("target") or "",
-                tuple(each.get("ignore") or ()),
-                tuple(each.get("include") or ()),
-                bool(each.get("initial_sync")),
-                tuple(hook.get("command") or ()) if each["action"] == "sync+exec" else (),
+                entry["path"],
+                entry["action"],
+                entry.get("target") or "",
+                tuple(entry.get("ignore") or ()),
+                tuple(entry.get("include") or ()),
+                bool(entry.get("initial_sync")),
+                tuple(hook.get("command") or ()) if entry["action"] == "sync+exec" else (),
                 str(hook.get("user") or ""),
                 mounts,
             )
-            found.append(rule)
-    return tuple(found)
+            rules.append(rule)
+    return tuple(rules)
 
 
 def work_for(changes: Mapping[str, bool], rules: Sequence[Rule]) -> dict[str, Work]:
@@ -116,12 +121,12 @@ def work_for(changes: Mapping[str, bool], rules: Sequence[Rule]) -> dict[str, Wo
         changes: Absolute paths, and whether each is there.
         rules: All rules.
     """
-    found: dict[str, Work] = {}
-    for path, is_there in sorted(changes.items()):
+    by_service: dict[str, Work] = {}
+    for path, exists in sorted(changes.items()):
         for rule in rules:
             if not rule.takes(path):
                 continue
-            work = found.setdefault(rule.service, Work())
+            work = by_service.setdefault(rule.service, Work())
             match rule.action:
                 case "rebuild":
                     work.is_built = True
@@ -129,7 +134,7 @@ def work_for(changes: Mapping[str, bool], rules: Sequence[Rule]) -> dict[str, Wo
                     work.is_restarted = True
                 case "sync+restart":
                     work.is_deployed = True
-                case _ if is_there:
+                case _ if exists:
                     work.copies[rule.place(path)] = path
                 case _ if rule.loses(path):
                     work.removals.add(rule.place(path))
@@ -137,21 +142,21 @@ def work_for(changes: Mapping[str, bool], rules: Sequence[Rule]) -> dict[str, Wo
                     continue
             if rule.command:
                 work.commands[rule.command] = rule.user
-    return found
+    return by_service
 
 
-def _is_matched(path: str, patterns: Sequence[str]) -> bool:
+def _matches_patterns(path: str, patterns: Sequence[str]) -> bool:
     """Return whether patterns of `.dockerignore` match a path: the last one that does decides."""
     is_matched = False
     for text in patterns:
         pattern = text.strip()
         is_kept = pattern.startswith("!")
-        if _regex(pattern.lstrip("!")).fullmatch(path):
+        if _compile_pattern(pattern.lstrip("!")).fullmatch(path):
             is_matched = not is_kept
     return is_matched
 
 
-def _regex(pattern: str) -> re.Pattern[str]:
+def _compile_pattern(pattern: str) -> re.Pattern[str]:
     """Return a pattern as an expression, which also matches all that is below what it names."""
     rest, parts = posixpath.normpath(pattern).strip("/"), []
     while rest:

@@ -1,4 +1,4 @@
-"""Follows changes of files on this machine until Ctrl-C, and acts on them."""
+"""Watches local files until Ctrl-C, and syncs, rebuilds or restarts services when they change."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 __all__ = ["watch"]
 
-LOOK_EVERY_MS: Final = 3_000  # for containers that are new
+LOOK_EVERY_MS: Final = 3_000  # to notice new containers
 GATHERED_MS: Final = 300  # an editor, or a branch that is checked out, writes many files
 SERVICES_SHOWN_MAX: Final = 5
 IGNORED: Final = (".git",)
@@ -34,7 +34,7 @@ def watch(
     rules: tuple[Rule, ...],
     deploy: Deploy,
 ) -> ExitCode:
-    """Keep services as their files are here.
+    """Keep services in sync with their local files.
 
     Args:
         given: The command line of `dray up`, for what is deployed again.
@@ -61,10 +61,12 @@ def watch(
         print(text, file=context.err, flush=True)
 
     containers = Containers(project, say)
-    first = {path: True for rule in rules if rule.is_first for path in _files(rule.path)}
-    is_first = [rule for rule in rules if rule.is_first]
+    initial_files = {
+        path: True for rule in rules if rule.is_first for path in _walk_files(rule.path)
+    }
+    initial_rules = [rule for rule in rules if rule.is_first]
     say(f"watching the files of {shown}; Ctrl-C stops watching, and the services keep running")
-    _act(given, context, deploy, containers, work_for(first, is_first), say)
+    _apply_actions(given, context, deploy, containers, work_for(initial_files, initial_rules), say)
     paths = sorted({rule.path for rule in rules if os.path.exists(rule.path)})
     for changes in watchfiles.watch(
         *paths,
@@ -74,24 +76,24 @@ def watch(
         yield_on_timeout=True,
         raise_interrupt=False,
     ):
-        found = {path: True for _, changed in changes for path in _files(changed)}
-        found |= {path: False for _, path in changes if not os.path.lexists(path)}
-        _act(given, context, deploy, containers, work_for(found, rules), say)
+        paths_present = {path: True for _, changed in changes for path in _walk_files(changed)}
+        paths_present |= {path: False for _, path in changes if not os.path.lexists(path)}
+        _apply_actions(given, context, deploy, containers, work_for(paths_present, rules), say)
     return ExitCode.CONVERGED
 
 
-def _files(path: str) -> Iterator[str]:
+def _walk_files(path: str) -> Iterator[str]:
     """Yield a file, or those in a folder; nothing when it is gone."""
     if not os.path.isdir(path):
         if os.path.lexists(path):
             yield path
         return
-    for folder, folders, names in os.walk(path):
-        folders[:] = [each for each in folders if each not in IGNORED]
-        yield from (os.path.join(folder, name) for name in names)
+    for directory, subdirectories, names in os.walk(path):
+        subdirectories[:] = [name for name in subdirectories if name not in IGNORED]
+        yield from (os.path.join(directory, name) for name in names)
 
 
-def _act(
+def _apply_actions(
     given: argparse.Namespace,
     context: Context,
     deploy: Deploy,
@@ -99,7 +101,7 @@ def _act(
     works: Mapping[str, Work],
     say: Callable[[str], None],
 ) -> None:
-    """Do what changes ask for; what fails is told, and does not end the watching."""
+    """Run the actions; a failure is printed and does not stop the watch."""
     copied = {
         name: work
         for name, work in works.items()
@@ -109,24 +111,24 @@ def _act(
     for service, work in works.items():
         if not (work.is_built or work.is_deployed or work.is_restarted):
             continue
-        again = argparse.Namespace(**vars(given))
-        again.services, again.no_deps, again.remove_orphans = [service], True, False
-        again.scales = [each for each in given.scales if each[0] == service]
-        again.build, again.no_build = work.is_built, not work.is_built
-        again.force_recreate = work.is_restarted
+        flags = argparse.Namespace(**vars(given))
+        flags.services, flags.no_deps, flags.remove_orphans = [service], True, False
+        flags.scales = [scale for scale in given.scales if scale[0] == service]
+        flags.build, flags.no_build = work.is_built, not work.is_built
+        flags.force_recreate = work.is_restarted
         say(f"{service}: {'building it again' if work.is_built else 'restarting it'}")
         try:
-            if deploy(again, context) == ExitCode.CONVERGED and work.is_built:
+            if deploy(flags, context) == ExitCode.CONVERGED and work.is_built:
                 containers.forget(service)
         except DrayError as error:
             context.warn(str(error))
     if not containers.is_empty:
         try:
-            asyncio.run(_bring(context, containers, copied))
+            asyncio.run(_sync(context, containers, copied))
         except DrayError as error:
             context.warn(str(error))
 
 
-async def _bring(context: Context, containers: Containers, works: Mapping[str, Work]) -> None:
+async def _sync(context: Context, containers: Containers, works: Mapping[str, Work]) -> None:
     async with connected(context) as client:
         await containers.bring(client, works)

@@ -1,6 +1,6 @@
-"""Gives services the files of `sync+restart` with their next tasks, which find them at the start.
+"""Turns the files of `sync+restart` rules into configs and secrets of their services.
 
-A container that restarts here is a new one: what was copied into the one before would be missing.
+In dray a restart creates a new container, which would lack files copied into the old one.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ def with_started_files(project: ProjectSpec, rules: Sequence[Rule], folder: str)
     Raises:
         FailedPrecondition: They are too many, or outside of the folder.
     """
-    started = [rule for rule in rules if rule.action == "sync+restart"]
-    if not started:
+    restart_rules = [rule for rule in rules if rule.action == "sync+restart"]
+    if not restart_rules:
         return project
     files = LocalFiles(folder, read_source)
 
@@ -42,7 +42,7 @@ def with_started_files(project: ProjectSpec, rules: Sequence[Rule], folder: str)
         taken = {mount.target for mount in service.task.container.mounts}
         mounts = [
             mount
-            for rule in started
+            for rule in restart_rules
             if rule.service == service.name
             for mount in _mounts(rule, files)
             if mount.target not in taken
@@ -55,12 +55,12 @@ def with_started_files(project: ProjectSpec, rules: Sequence[Rule], folder: str)
         for service in only_these
         for mount in service.task.container.mounts
     }
-    made = with_copies(dataclasses.replace(project, services=only_these), files, copied)
+    converted = with_copies(dataclasses.replace(project, services=only_these), files, copied)
     services = (
         _with_mounts(new, old.task.container.mounts)
-        for new, old in zip(made.services, project.services, strict=True)
+        for new, old in zip(converted.services, project.services, strict=True)
     )
-    return dataclasses.replace(made, services=tuple(services))
+    return dataclasses.replace(converted, services=tuple(services))
 
 
 def _mounts(rule: Rule, files: LocalFiles) -> list[Mount]:

@@ -1,1 +1,1 @@
-"""What a Swarm's services are as Compose files, and in which order they move: values alone."""
+"""Converts a Swarm's services to Compose files and plans their migration, without any I/O."""

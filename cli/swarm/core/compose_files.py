@@ -1,4 +1,4 @@
-"""Writes a stack of a Swarm as a Compose file."""
+"""Generates the Compose file and config files for one Swarm stack."""
 
 from __future__ import annotations
 
@@ -23,11 +23,13 @@ from dray.templates.swarm import has_placeholders
 __all__ = ["ENDED_PROFILE", "StackFiles", "entry_name", "stack_files"]
 
 ENDED_PROFILE: Final = "ended"
-"""The profile of services that have ended in the Swarm: `dray up` does not run them again."""
+"""The profile of services that completed in the Swarm, so that `dray up` skips them."""
 
 _ENCRYPTED: Final = "encrypted"
-_CONFIGS: Final = "configs"  # the folder of their files
-_NO_KEY: Final = re.compile(r"-*[^A-Za-z0-9._-]+\.?")  # such as in `data-{{.Task.Slot}}`
+_CONFIGS_DIRECTORY: Final = "configs"
+_INVALID_KEY_CHARACTERS: Final = re.compile(
+    r"-*[^A-Za-z0-9._-]+\.?"
+)  # such as in `data-{{.Task.Slot}}`
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,58 +57,60 @@ def stack_files(
     ended: Collection[str],
     strangers: Collection[str] = (),
 ) -> StackFiles:
-    """Return a stack as files.
+    """Generate a stack's files.
 
     Args:
         stack: The stack.
-        listing: What the Swarm has.
-        machines: Its nodes.
-        ended: Services of the stack that have done their work.
-        strangers: Names of dray's nodes that the Swarm does not have.
+        listing: The Swarm's objects.
+        machines: The Swarm's nodes.
+        ended: The stack's services that have completed.
+        strangers: The names of dray nodes that are not in the Swarm.
 
     Raises:
-        DrayError: Something in it has no equal in a Compose file; the message names the service.
+        DrayError: A service cannot be expressed in Compose; the message names it.
     """
-    form = ComposeForm(_names(stack, listing), _known(listing))
+    form = ComposeForm(_project_names(stack, listing), _known_names(listing))
     services: dict[str, Json] = {}
-    homes: dict[str, Data] = {}
+    data_by_service: dict[str, Data] = {}
     for name, service in stack.services.items():
-        homes[name] = data_of(service, listing)
-        spec = _asked(service, listing, machines, strangers)
+        data_by_service[name] = data_of(service, listing)
+        spec = _migrated_spec(service, listing, machines, strangers)
         try:
-            found = form.file(name, spec)["services"][name]
+            definition = form.file(name, spec)["services"][name]
         except (InvalidRequest, NotFound) as error:
             raise InvalidRequest(f"service {stack.project}/{name}: {error.message}") from error
         if name in ended:
-            found["profiles"] = [ENDED_PROFILE]
-        if "networks" not in found and "network_mode" not in found:  # it reaches no other service
-            found["networks"] = {f"{name}-alone": {}}
+            definition["profiles"] = [ENDED_PROFILE]
+        if (
+            "networks" not in definition and "network_mode" not in definition
+        ):  # it reaches no other service
+            definition["networks"] = {f"{name}-alone": {}}
             form.sections.setdefault("networks", {})[f"{name}-alone"] = {}
-        services[name] = found
-    configs = _configs(form.sections, listing)
-    _networks(form.sections, stack, listing)
-    _volumes(form.sections, stack, homes)
+        services[name] = definition
+    configs = _extract_configs(form.sections, listing)
+    _declare_networks(form.sections, stack, listing)
+    _declare_volumes(form.sections, stack, data_by_service)
     file = {"name": stack.project, "services": services, **form.sections}
     return StackFiles(tidy(file), configs)
 
 
-def _asked(
+def _migrated_spec(
     service: Json, listing: Listing, machines: Collection[Machine], strangers: Iterable[str]
 ) -> Json:
-    """Return what was asked for, as dray is to be asked: on machines that have the data."""
+    """Return a service's spec, with its actual ports and constraints that keep it with its data."""
     spec = dict(part(service, "Spec"))
     endpoint = part(spec, "EndpointSpec")
-    # What the Swarm has chosen where the file names no port.
+    # Keep the ports that the Swarm assigned dynamically.
     if ports := parts(part(service, "Endpoint"), "Ports") or parts(endpoint, "Ports"):
         spec["EndpointSpec"] = endpoint | {"Ports": ports}
     template = dict(part(spec, "TaskTemplate"))
     placement = dict(part(template, "Placement"))
-    held = home_constraints(service, listing)
-    told = constraints([*(placement.get("Constraints") or ()), *held], machines)
+    pins = home_constraints(service, listing)
+    translated = constraints([*(placement.get("Constraints") or ()), *pins], machines)
     data = data_of(service, listing)
     if data.is_local and len(data.homes) > 1 and not is_global(service):
-        told += [f"node.hostname != {each}" for each in strangers]
-    template["Placement"] = placement | {"Constraints": list(dict.fromkeys(told))}
+        translated += [f"node.hostname != {node_name}" for node_name in strangers]
+    template["Placement"] = placement | {"Constraints": list(dict.fromkeys(translated))}
     spec["TaskTemplate"] = template
     return spec
 
@@ -114,22 +118,22 @@ def _asked(
 # --- what services refer to ---
 
 
-def _known(listing: Listing) -> Known:
-    found: dict[str, dict[str, str]] = {}
+def _known_names(listing: Listing) -> Known:
+    by_section: dict[str, dict[str, str]] = {}
     sections = {
         "networks": listing.networks,
         "configs": listing.configs,
         "secrets": listing.secrets,
     }
     for section, entries in sections.items():
-        names = found[section] = {}
+        names = by_section[section] = {}
         for entry in entries:
             name = entry_name(entry)
             names[text(entry, "ID") or text(entry, "Id")] = names[name] = name
-    return found
+    return by_section
 
 
-def _names(stack: Stack, listing: Listing) -> ProjectNames:
+def _project_names(stack: Stack, listing: Listing) -> ProjectNames:
     """Return what the stack's services may refer to, by the keys that the file is to have."""
     mounts = (
         mount
@@ -137,18 +141,24 @@ def _names(stack: Stack, listing: Listing) -> ProjectNames:
         for mount in parts(_container(service), "Mounts")
         if text(mount, "Type") == "volume" and text(mount, "Source")
     )
-    own = [each for each in listing.networks if stack_of(each) == stack.name]
+    own_networks = [network for network in listing.networks if stack_of(network) == stack.name]
     return ProjectNames(
         stack.project,
-        {key: NetworkSpec(key, name) for key, name in _keys(stack, map(entry_name, own))},
-        {key: VolumeSpec(key, name) for key, name in _keys(stack, (m["Source"] for m in mounts))},
+        {
+            key: NetworkSpec(key, name)
+            for key, name in _assign_keys(stack, map(entry_name, own_networks))
+        },
+        {
+            key: VolumeSpec(key, name)
+            for key, name in _assign_keys(stack, (m["Source"] for m in mounts))
+        },
         {
             key: ConfigSpec(key, name)
-            for key, name in _keys(stack, map(entry_name, listing.configs))
+            for key, name in _assign_keys(stack, map(entry_name, listing.configs))
         },
         {
             key: SecretSpec(key, name)
-            for key, name in _keys(stack, map(entry_name, listing.secrets))
+            for key, name in _assign_keys(stack, map(entry_name, listing.secrets))
         },
     )
 
@@ -157,57 +167,63 @@ def _container(service: Json) -> Json:
     return part(part(part(service, "Spec"), "TaskTemplate"), "ContainerSpec")
 
 
-def _keys(stack: Stack, names: Iterable[str]) -> Iterable[tuple[str, str]]:
-    """Yield a key for each full name: without the stack's name, unless that is another's."""
-    every = set(names)
+def _assign_keys(stack: Stack, names: Iterable[str]) -> Iterable[tuple[str, str]]:
+    """Yield a Compose key for each full name, dropping the stack prefix unless that collides."""
+    all_names = set(names)
     taken: set[str] = set()
-    for name in sorted(every, key=lambda each: (bool(_NO_KEY.search(each)), each)):
+    for name in sorted(
+        all_names, key=lambda each: (bool(_INVALID_KEY_CHARACTERS.search(each)), each)
+    ):
         short = name.removeprefix(f"{stack.name}_") if stack.name else name
-        key = short if short not in every else name
-        if _NO_KEY.search(key):
-            key = _free(_NO_KEY.sub("-", key).strip("-") or "data", taken)
+        key = short if short not in all_names else name
+        if _INVALID_KEY_CHARACTERS.search(key):
+            key = _unused_key(_INVALID_KEY_CHARACTERS.sub("-", key).strip("-") or "data", taken)
         taken.add(key)
         yield key, name
 
 
-def _free(key: str, taken: Collection[str]) -> str:
+def _unused_key(key: str, taken: Collection[str]) -> str:
     """Return a key that nothing else has."""
     return next(
-        each
-        for each in (key, *(f"{key}-{number}" for number in range(2, len(taken) + 3)))
-        if each not in taken
+        candidate
+        for candidate in (key, *(f"{key}-{number}" for number in range(2, len(taken) + 3)))
+        if candidate not in taken
     )
 
 
-def _networks(sections: Mapping[str, dict[str, Json]], stack: Stack, listing: Listing) -> None:
-    """Say what the stack's own networks are; others are external, unless that lost protection."""
-    listed = {entry_name(each): each for each in listing.networks}
+def _declare_networks(
+    sections: Mapping[str, dict[str, Json]], stack: Stack, listing: Listing
+) -> None:
+    """Define the stack's own networks; others stay external unless internal or encrypted."""
+    listed = {entry_name(network): network for network in listing.networks}
     entries = sections.get("networks", {})
     for key, entry in entries.items():
         name = entry.get("name", "")
         network = listed.get(name, {})
-        told: Json = {"internal": True} if network.get("Internal") else {}
+        definition: Json = {"internal": True} if network.get("Internal") else {}
         options = text_map(network, "Options")
         if _ENCRYPTED in options:
-            told["driver_opts"] = {_ENCRYPTED: options[_ENCRYPTED] or "true"}
+            definition["driver_opts"] = {_ENCRYPTED: options[_ENCRYPTED] or "true"}
         if name and name != f"{stack.project}_{key}":
-            told["name"] = name
+            definition["name"] = name
         is_own = bool(stack.name) and stack_of(network) == stack.name
-        if is_own or not name or told.keys() - {"name"}:
-            entries[key] = told
+        if is_own or not name or definition.keys() - {"name"}:
+            entries[key] = definition
 
 
-def _volumes(
+def _declare_volumes(
     sections: Mapping[str, dict[str, Json]], stack: Stack, homes: Mapping[str, Data]
 ) -> None:
-    """Mark the volumes whose data is on one machine as there already, so that none is recreated."""
-    of_globals = {
+    """Mark volumes with node-local data as external, so that none is recreated empty."""
+    global_volumes = {
         name
         for service, data in homes.items()
         if is_global(stack.services[service])
         for name in data.volumes
     }
-    local = {name for data in homes.values() if data.homes for name in data.volumes} - of_globals
+    local = {
+        name for data in homes.values() if data.homes for name in data.volumes
+    } - global_volumes
     entries = sections.get("volumes", {})
     for key, entry in entries.items():
         name = entry["name"]
@@ -215,15 +231,15 @@ def _volumes(
             entries[key] = {"external": True, "name": name}
 
 
-def _configs(sections: Mapping[str, dict[str, Json]], listing: Listing) -> dict[str, bytes]:
-    """Have the file read configs from files beside it, and return those."""
-    listed = {entry_name(each): part(each, "Spec") for each in listing.configs}
+def _extract_configs(sections: Mapping[str, dict[str, Json]], listing: Listing) -> dict[str, bytes]:
+    """Point the configs at files beside the Compose file, and return those files' contents."""
+    listed = {entry_name(config): part(config, "Spec") for config in listing.configs}
     entries = sections.get("configs", {})
-    found = {}
+    contents = {}
     for key, entry in entries.items():
         spec = listed[entry["name"]]
-        path = f"{_CONFIGS}/{key}"
-        found[path] = base64.b64decode(text(spec, "Data"))
+        path = f"{_CONFIGS_DIRECTORY}/{key}"
+        contents[path] = base64.b64decode(text(spec, "Data"))
         driver = text(part(spec, "Templating"), "Name")
         entries[key] = {"file": f"./{path}", **({"template_driver": driver} if driver else {})}
-    return found
+    return contents

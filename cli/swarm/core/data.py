@@ -1,4 +1,4 @@
-"""Finds what a service keeps on machines, and on which ones."""
+"""Finds a Swarm service's node-local data (volumes and bind mounts) and the nodes that hold it."""
 
 from __future__ import annotations
 
@@ -14,25 +14,24 @@ from dray.model import is_everywhere
 
 __all__ = ["Data", "active_tasks", "data_of", "home_constraints", "is_global", "lost_nodes"]
 
-_ACTIVE: Final = frozenset(
+_ACTIVE_STATES: Final = frozenset(
     {
         "new", "pending", "assigned", "accepted", "preparing", "ready", "starting", "running",
     }
 )  # fmt: skip
-_RAN: Final = frozenset({"running", "complete", "shutdown", "failed"})
+_STARTED_STATES: Final = frozenset({"running", "complete", "shutdown", "failed"})
 _SHARED_TYPES: Final = frozenset({"nfs", "nfs4", "cifs"})
 
 
 @dataclass(frozen=True, slots=True)
 class Data:
-    """What a service keeps on machines.
+    """The data that a service keeps on nodes.
 
     Attributes:
-        volumes: Names of the volumes whose data is on one machine.
-        folders: Folders of the machine that it mounts.
-        homes: Ids of the nodes where its tasks run, or ran last.
-        is_sole: It writes to some of its data, and each task has that to itself: two at once could
-            destroy it.
+        volumes: The names of its node-local volumes.
+        folders: The host directories that it bind-mounts.
+        homes: The ids of the nodes where its tasks run, or last ran.
+        is_sole: It writes to data that a task has to itself, so a second task could corrupt it.
     """
 
     volumes: tuple[str, ...] = ()
@@ -58,7 +57,7 @@ def active_tasks(service: Json, listing: Listing) -> list[Json]:
         task
         for task in _tasks(service, listing)
         if text(task, "DesiredState") in ("running", "ready", "accepted", "complete")
-        and text(part(task, "Status"), "State") in _ACTIVE
+        and text(part(task, "Status"), "State") in _ACTIVE_STATES
     ]
 
 
@@ -70,80 +69,82 @@ def data_of(service: Json, listing: Listing) -> Data:
     """Return what a service keeps, and where."""
     template = part(part(service, "Spec"), "TaskTemplate")
     volumes: list[str] = []
-    folders: list[str] = []
+    directories: list[str] = []
     shared = is_written = False
     for mount in parts(part(template, "ContainerSpec"), "Mounts"):
         source, kind = text(mount, "Source"), text(mount, "Type")
-        if not source or kind not in ("volume", "bind") or _is_no_data(kind, source):
+        if not source or kind not in ("volume", "bind") or _is_system_mount(kind, source):
             continue
         is_shared = _is_shared(mount, source, kind, listing.network_folders)
         shared |= is_shared
         is_written |= not mount.get("ReadOnly")
         if not is_shared:
-            (volumes if kind == "volume" else folders).append(source)
+            (volumes if kind == "volume" else directories).append(source)
     running = Counter(filter(None, (text(t, "NodeID") for t in active_tasks(service, listing))))
     before = listing.held.get(text(service, "ID"), ())
-    homes = tuple(sorted(running)) or before or _last_home(service, listing)
-    is_local = bool(volumes or folders)
+    homes = tuple(sorted(running)) or before or _last_node(service, listing)
+    is_local = bool(volumes or directories)
     fewest = min(running.values(), default=0) if is_local else running.total()
     is_sole = is_written and (is_local or shared) and fewest == 1
-    return Data(tuple(volumes), tuple(folders), homes, is_sole)
+    return Data(tuple(volumes), tuple(directories), homes, is_sole)
 
 
 def home_constraints(service: Json, listing: Listing) -> list[str]:
-    """Return what holds a service on the Swarm's nodes that have its data; none: any will do."""
+    """Return constraints that keep a service on the Swarm nodes with its data, if it has any."""
     data = data_of(service, listing)
     if is_global(service) or not data.is_local:
         return []
-    nodes = {text(each, "ID"): each for each in listing.nodes}
-    homes = [each for each in data.homes if each in nodes]
+    nodes = {text(node, "ID"): node for node in listing.nodes}
+    homes = [node_id for node_id in data.homes if node_id in nodes]
     if not homes and len(nodes) == 1:  # it can be nowhere else
         homes = list(nodes)
     if len(homes) < 2:
-        return [f"node.id == {each}" for each in homes]
-    names = {host_name(nodes[each]) for each in homes}
+        return [f"node.id == {node_id}" for node_id in homes]
+    names = {host_name(nodes[node_id]) for node_id in homes}
     return [
-        f"node.id != {each}"
-        for each, node in nodes.items()
+        f"node.id != {node_id}"
+        for node_id, node in nodes.items()
         # A machine that has left and joined again is listed twice.
-        if each not in homes and not (is_down(node) and host_name(node) in names)
+        if node_id not in homes and not (is_down(node) and host_name(node) in names)
     ]
 
 
 def lost_nodes(service: Json, listing: Listing) -> dict[str, str]:
-    """Return the names of nodes, by id, that are down and whose tasks the Swarm takes for running.
+    """Return the down nodes, as names by id, on which the Swarm still counts a task as running.
 
-    It does so for a day, and who waits for their end waits as long.
+    The Swarm does so for a day, and waiting for those tasks to stop would take as long.
     """
-    down = {text(each, "ID"): host_name(each) for each in listing.nodes if is_down(each)}
+    down = {text(node, "ID"): host_name(node) for node in listing.nodes if is_down(node)}
     return {
         text(task, "NodeID"): down[text(task, "NodeID")]
         for task in _tasks(service, listing)
-        if text(task, "NodeID") in down and text(part(task, "Status"), "State") in _ACTIVE
+        if text(task, "NodeID") in down and text(part(task, "Status"), "State") in _ACTIVE_STATES
     }
 
 
-def _is_no_data(kind: str, source: str) -> bool:
-    """Return whether a mount is only a look at the machine, such as the engine's socket."""
+def _is_system_mount(kind: str, source: str) -> bool:
+    """Return whether a mount is a system path, such as the engine's socket, and not data."""
     return kind == "bind" and is_everywhere(source)
 
 
 def _is_shared(mount: Json, source: str, kind: str, network_folders: Iterable[str]) -> bool:
     """Return whether every machine has the same data there."""
     if kind == "bind":
-        return any(f"{source}/".startswith(f"{each.rstrip('/')}/") for each in network_folders)
+        return any(
+            f"{source}/".startswith(f"{directory.rstrip('/')}/") for directory in network_folders
+        )
     driver = part(part(mount, "VolumeOptions"), "DriverConfig")
     if text(driver, "Name") not in ("", "local"):
         return True
     return text_map(driver, "Options").get("type", "") in _SHARED_TYPES
 
 
-def _last_home(service: Json, listing: Listing) -> tuple[str, ...]:
+def _last_node(service: Json, listing: Listing) -> tuple[str, ...]:
     """Return the node of the newest task that has run; of a service scaled to 0 none is known."""
     ran = [
         task
         for task in _tasks(service, listing)
-        if text(task, "NodeID") and text(part(task, "Status"), "State") in _RAN
+        if text(task, "NodeID") and text(part(task, "Status"), "State") in _STARTED_STATES
     ]
     newest = max(ran, key=lambda task: text(part(task, "Status"), "Timestamp"), default=None)
     return () if newest is None else (text(newest, "NodeID"),)

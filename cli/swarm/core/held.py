@@ -1,4 +1,4 @@
-"""Says how a Swarm's service is stopped without being removed, and how it was before."""
+"""Stops a Swarm service reversibly: its original spec is saved in a label."""
 
 from __future__ import annotations
 
@@ -11,53 +11,63 @@ from dray.cli.docker_api.core.values import Json
 
 __all__ = ["as_before", "homes_before", "is_held", "stopped_spec"]
 
-_LABEL: Final = "dray.import.before"
-"""Has the whole former spec, as JSON: the command may be broken off, and repeated elsewhere."""
+_ORIGINAL_SPEC_LABEL: Final = "dray.import.before"
+"""Holds the original spec as JSON: the command may be interrupted and retried elsewhere."""
 
-_HOMES: Final = "dray.import.homes"
-"""Has the ids of the nodes with its data: the Swarm forgets the tasks of what it scales to 0."""
+_DATA_NODES_LABEL: Final = "dray.import.homes"
+"""Holds the ids of the nodes with its data: the Swarm forgets the tasks after scaling to 0."""
 
-_NOWHERE: Final = "node.id == none"
-_AT_ONCE: Final[Json] = {"Parallelism": 0, "Order": "stop-first", "FailureAction": "continue"}
+_IMPOSSIBLE_CONSTRAINT: Final = "node.id == none"
+_UPDATE_ALL_AT_ONCE: Final[Json] = {
+    "Parallelism": 0,
+    "Order": "stop-first",
+    "FailureAction": "continue",
+}
 
 
 def is_held(service: Json) -> bool:
-    """Return whether a service was stopped to move."""
-    return _LABEL in text_map(part(service, "Spec"), "Labels")
+    """Return whether a service was stopped for the migration."""
+    return _ORIGINAL_SPEC_LABEL in text_map(part(service, "Spec"), "Labels")
 
 
 def as_before(service: Json) -> Json:
-    """Return a service as it was before it was stopped to move."""
-    held = text_map(part(service, "Spec"), "Labels").get(_LABEL)
-    return service if held is None else service | {"Spec": json.loads(held)}
+    """Return a service as it was before it was stopped for the migration."""
+    saved = text_map(part(service, "Spec"), "Labels").get(_ORIGINAL_SPEC_LABEL)
+    return service if saved is None else service | {"Spec": json.loads(saved)}
 
 
 def homes_before(service: Json) -> tuple[str, ...]:
     """Return the ids of the nodes that had a service's data when it was stopped to move."""
-    return tuple(text_map(part(service, "Spec"), "Labels").get(_HOMES, "").split())
+    return tuple(text_map(part(service, "Spec"), "Labels").get(_DATA_NODES_LABEL, "").split())
 
 
 def stopped_spec(spec: Json, homes: Iterable[str] = (), constraints: Iterable[str] = ()) -> Json:
-    """Return the spec of a service that keeps everything but its tasks.
+    """Return a spec that stops all of a service's tasks and records how to restore it.
 
     Args:
-        spec: How it is.
-        homes: Ids of the nodes that have its data.
-        constraints: What holds it there when it goes on.
+        spec: The current spec.
+        homes: The ids of the nodes that have its data.
+        constraints: The constraints that keep it on those nodes when it is restored.
     """
-    before = json.dumps(_placed(spec, constraints))
-    labels = text_map(spec, "Labels") | {_LABEL: before, _HOMES: " ".join(homes)}
+    before = json.dumps(_with_constraints(spec, constraints))
+    labels = text_map(spec, "Labels") | {
+        _ORIGINAL_SPEC_LABEL: before,
+        _DATA_NODES_LABEL: " ".join(homes),
+    }
     if part(spec, "Mode").get("Global") is None:
         return spec | {"Labels": labels, "Mode": {"Replicated": {"Replicas": 0}}}
-    return _placed(spec, [_NOWHERE]) | {"Labels": labels, "UpdateConfig": _AT_ONCE}
+    return _with_constraints(spec, [_IMPOSSIBLE_CONSTRAINT]) | {
+        "Labels": labels,
+        "UpdateConfig": _UPDATE_ALL_AT_ONCE,
+    }
 
 
-def _placed(spec: Json, constraints: Iterable[str]) -> Json:
+def _with_constraints(spec: Json, constraints: Iterable[str]) -> Json:
     """Return a spec with further constraints."""
     template = part(spec, "TaskTemplate")
     placement = part(template, "Placement")
-    told = placement.get("Constraints") or []
-    if not (more := [each for each in constraints if each not in told]):
+    existing = placement.get("Constraints") or []
+    if not (more := [constraint for constraint in constraints if constraint not in existing]):
         return spec
-    placement = placement | {"Constraints": [*told, *more]}
+    placement = placement | {"Constraints": [*existing, *more]}
     return spec | {"TaskTemplate": template | {"Placement": placement}}

@@ -1,4 +1,4 @@
-"""Finds the stacks in what a manager of a Swarm lists."""
+"""Defines a snapshot of a Swarm's objects, and groups its services into stacks."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ __all__ = ["Listing", "Stack", "host_name", "is_down", "labels_of", "stack_of", 
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """What the engine of a manager lists, as its API has it.
+    """A Swarm's objects, as a manager's API returns them.
 
     Attributes:
-        services: The services, as they were before any was stopped to move.
-        tasks: Their tasks, also ended ones that the Swarm still knows.
+        services: The services, with the specs from before any was stopped for the migration.
+        tasks: Their tasks, including finished ones that the Swarm still lists.
         nodes: The nodes.
-        networks: The networks that services name, also the engines' own, such as `host`.
+        networks: The networks that services use, including predefined ones such as `host`.
         configs: The configs, with their data.
-        secrets: The secrets; nobody is told their data.
-        network_folders: Where this machine has mounted network file systems.
-        held: Services that were stopped to move, by id, and the nodes that had their data.
+        secrets: The secrets; the API never returns their data.
+        network_folders: The mount points of network file systems on this host.
+        held: For each service stopped for the migration, by id, the nodes that had its data.
     """
 
     services: tuple[Json, ...] = ()
@@ -54,7 +54,7 @@ class Stack:
 
 
 def host_name(node: Json) -> str:
-    """Return what a node of the Swarm calls itself."""
+    """Return a Swarm node's host name."""
     return text(part(node, "Description"), "Hostname")
 
 
@@ -75,24 +75,26 @@ def stack_of(listed: Json) -> str:
 
 def stacks(services: Iterable[Json]) -> tuple[Stack, ...]:
     """Return the stacks by name; the services without one come last."""
-    found: dict[str, dict[str, Json]] = {}
+    by_stack: dict[str, dict[str, Json]] = {}
     for service in services:
         name = text(part(service, "Spec"), "Name")
         stack = stack_of(service)
-        own = name.removeprefix(f"{stack}_") if stack else name
-        found.setdefault(stack, {})[own] = service
-    taken = {NO_STACK} if "" in found else set()
+        short_name = name.removeprefix(f"{stack}_") if stack else name
+        by_stack.setdefault(stack, {})[short_name] = service
+    taken = {NO_STACK} if "" in by_stack else set()
     result = []
-    for name in sorted(found, key=lambda each: (not each, each)):
-        project = NO_STACK if not name else _free(project_name_of(name) or "stack", taken)
+    for name in sorted(by_stack, key=lambda stack_name: (not stack_name, stack_name)):
+        project = (
+            NO_STACK if not name else _unused_project_name(project_name_of(name) or "stack", taken)
+        )
         taken.add(project)
-        result.append(Stack(name, project, dict(sorted(found[name].items()))))
+        result.append(Stack(name, project, dict(sorted(by_stack[name].items()))))
     return tuple(result)
 
 
-def _free(name: str, taken: set[str]) -> str:
+def _unused_project_name(name: str, taken: set[str]) -> str:
     """Return a project's name that no other stack has: dray's are in lower case."""
-    number, found = 2, name
-    while found in taken:
-        found, number = f"{name}-{number}", number + 1
-    return found
+    number, candidate = 2, name
+    while candidate in taken:
+        candidate, number = f"{name}-{number}", number + 1
+    return candidate

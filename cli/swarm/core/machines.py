@@ -1,4 +1,4 @@
-"""Finds the nodes of a Swarm in dray's cluster."""
+"""Matches a Swarm's nodes to dray's nodes, and translates constraints that name them."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ from dray.views import Node
 
 __all__ = ["Machine", "constraints", "machines"]
 
-_SIGNS: Final = ("==", "!=")
+_OPERATORS: Final = ("==", "!=")
 
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """A node of the Swarm.
+    """A Swarm node and its counterpart in dray.
 
     Attributes:
-        swarm_id: Its id there.
-        host_name: Its name there.
-        name: Its name in dray; the one that it would get, while it is no node of the cluster.
-        role: "manager" or "worker", there.
-        is_joined: Whether dray's cluster has it.
-        is_manager: Whether its role is manager in dray.
-        labels: Labels that it has there and not in dray.
-        availability: What dray is to take over of it; None: nothing.
+        swarm_id: Its id in the Swarm.
+        host_name: Its name in the Swarm.
+        name: Its name in dray, or the one that it would get if it has not joined.
+        role: "manager" or "worker", in the Swarm.
+        is_joined: Whether it is a node of dray's cluster.
+        is_manager: Whether it is a manager in dray.
+        labels: The labels that it has in the Swarm but not in dray.
+        availability: The availability to copy to dray; None to leave it.
     """
 
     swarm_id: str
@@ -52,34 +52,37 @@ def machines(nodes: Iterable[Json], known: Iterable[Node]) -> tuple[Machine, ...
     """
     by_name = {node.record.name: node for node in known}
     by_address = {node.info.advertise_address: node for node in by_name.values() if node.info}
-    found = [_machine(node, by_name, by_address) for node in nodes]
-    return tuple(sorted(found, key=lambda each: each.name))
+    matched = [_match_node(node, by_name, by_address) for node in nodes]
+    return tuple(sorted(matched, key=lambda machine: machine.name))
 
 
-def _machine(node: Json, by_name: Mapping[str, Node], by_address: Mapping[str, Node]) -> Machine:
+def _match_node(node: Json, by_name: Mapping[str, Node], by_address: Mapping[str, Node]) -> Machine:
     spec = part(node, "Spec")
-    own_name = host_name(node)
-    name = dns_label(own_name.partition(".")[0])
+    swarm_name = host_name(node)
+    name = dns_label(swarm_name.partition(".")[0])
     manager_address = text(part(node, "ManagerStatus"), "Addr").rpartition(":")[0]
-    # A manager may tell only there which address it has.
-    own = by_address.get(text(part(node, "Status"), "Addr")) or by_address.get(manager_address)
-    own = own or by_name.get(name)
-    # An entry that is down may be what a machine has left behind that is a node again.
+    # A manager may report its address only in `ManagerStatus`.
+    dray_node = by_address.get(text(part(node, "Status"), "Addr")) or by_address.get(
+        manager_address
+    )
+    dray_node = dray_node or by_name.get(name)
+    # A down entry may be the stale record of a host that has rejoined.
     has_left = is_down(node)
     labels = {} if has_left else text_map(spec, "Labels")
     availability = text(spec, "Availability").upper()
     wanted = Availability.__members__.get(availability, Availability.ACTIVE)
-    is_free = own is None or (
-        own.record.availability is Availability.ACTIVE and not own.tasks  # else dray is at home
+    is_free = dray_node is None or (
+        dray_node.record.availability is Availability.ACTIVE
+        and not dray_node.tasks  # else dray is at home
     )
-    before = dict(own.record.labels) if own else {}
+    before = dict(dray_node.record.labels) if dray_node else {}
     return Machine(
         text(node, "ID"),
-        own_name,
-        own.record.name if own else name,
+        swarm_name,
+        dray_node.record.name if dray_node else name,
         text(spec, "Role") or "worker",
-        own is not None,
-        own is not None and own.record.is_manager,
+        dray_node is not None,
+        dray_node is not None and dray_node.record.is_manager,
         {key: value for key, value in sorted(labels.items()) if key not in before},
         wanted if is_free and not has_left and wanted is not Availability.ACTIVE else None,
     )
@@ -87,14 +90,16 @@ def _machine(node: Json, by_name: Mapping[str, Node], by_address: Mapping[str, N
 
 def constraints(told: Iterable[str], known: Iterable[Machine]) -> list[str]:
     """Return constraints with the ids and names that machines have in dray."""
-    by_term = {each.swarm_id.lower(): each for each in known}
-    by_term |= {each.host_name.lower(): each for each in known}
-    return [_constraint(each, by_term) for each in told]
+    by_term = {machine.swarm_id.lower(): machine for machine in known}
+    by_term |= {machine.host_name.lower(): machine for machine in known}
+    return [_translate_constraint(constraint, by_term) for constraint in told]
 
 
-def _constraint(told: str, by_term: Mapping[str, Machine]) -> str:
-    sign = next((sign for sign in _SIGNS if sign in told), "")
-    key, _, value = (each.strip() for each in told.partition(sign)) if sign else (told, "", "")
+def _translate_constraint(constraint: str, by_term: Mapping[str, Machine]) -> str:
+    sign = next((sign for sign in _OPERATORS if sign in constraint), "")
+    key, _, value = (
+        (each.strip() for each in constraint.partition(sign)) if sign else (constraint, "", "")
+    )
     if key.lower() not in ("node.id", "node.hostname") or value.lower() not in by_term:
-        return told
+        return constraint
     return f"node.hostname {sign} {by_term[value.lower()].name}"

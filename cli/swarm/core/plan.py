@@ -1,4 +1,4 @@
-"""Decides in which order stacks of a Swarm move, and how each service does."""
+"""Plans a Swarm migration: the order of the stacks, and the strategy for each service."""
 
 from __future__ import annotations
 
@@ -17,28 +17,28 @@ __all__ = ["Move", "Plan", "ServiceMove", "StackMove", "WrittenStack", "ended_se
 
 
 class Move(enum.Enum):
-    """How a service moves."""
+    """How a service is migrated."""
 
     BESIDE = "beside"
-    """It runs on dray before it ends in the Swarm."""
+    """It starts on dray before it stops in the Swarm, without downtime."""
     PAUSED = "paused"
-    """It ends in the Swarm before it starts on dray."""
+    """It stops in the Swarm before it starts on dray."""
     ENDED = "ended"
-    """It has done its work, and is not started again."""
+    """It has completed, and is not started again."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceMove:
-    """A service, and how it moves.
+    """The migration plan for one service.
 
     Attributes:
         name: Its name in the file.
         swarm_id: Its id in the Swarm.
         count: Its replicas, or "global".
-        move: How it moves.
-        reason: Why it does not run on both sides at once; empty: it does.
-        nodes: The machines that it is held on by its data.
-        ports: What it publishes, such as "80/tcp".
+        move: The strategy.
+        reason: Why it cannot run on both sides at once; empty if it can.
+        nodes: The nodes that its data ties it to.
+        ports: Its published ports, such as "80/tcp".
     """
 
     name: str
@@ -52,16 +52,16 @@ class ServiceMove:
 
 @dataclass(frozen=True, slots=True)
 class StackMove:
-    """A stack, and how it moves.
+    """The migration plan for one stack.
 
     Attributes:
-        stack: What Swarm calls it; empty: its services belong to no stack.
+        stack: Its name in the Swarm; empty for the services without a stack.
         project: Its name in dray.
         file: Its Compose file.
         services: Its services.
-        secrets: Full names of the secrets that it needs.
-        notes: What is not as in the Swarm.
-        problems: What keeps it from moving.
+        secrets: The full names of the secrets that it needs.
+        notes: Differences from its behaviour in the Swarm.
+        problems: What blocks its migration.
     """
 
     stack: str
@@ -75,7 +75,7 @@ class StackMove:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """How a Swarm moves.
+    """The migration plan for a Swarm.
 
     Attributes:
         machines: Its nodes.
@@ -91,9 +91,9 @@ class Plan:
         return tuple(stack for step in self.steps for stack in step)
 
     def plain(self) -> object:
-        """Return the plan for programs."""
+        """Return the plan as JSON values."""
         return {
-            "machines": [_plain_machine(each) for each in self.machines],
+            "machines": [_plain_machine(machine) for machine in self.machines],
             "steps": [[_plain_stack(stack) for stack in step] for step in self.steps],
         }
 
@@ -116,14 +116,14 @@ def _plain_stack(stack: StackMove) -> Json:
         "file": stack.file,
         "services": [
             {
-                "name": each.name,
-                "count": each.count,
-                "move": each.move.value,
-                "reason": each.reason,
-                "nodes": list(each.nodes),
-                "ports": list(each.ports),
+                "name": service.name,
+                "count": service.count,
+                "move": service.move.value,
+                "reason": service.reason,
+                "nodes": list(service.nodes),
+                "ports": list(service.ports),
             }
-            for each in stack.services
+            for service in stack.services
         ],
         "secrets": list(stack.secrets),
         "notes": list(stack.notes),
@@ -135,15 +135,17 @@ def _plain_stack(stack: StackMove) -> Json:
 
 
 def ended_services(stack: Stack, listing: Listing) -> frozenset[str]:
-    """Return the services that have done their work: jobs, and what is not started again."""
+    """Return the services that have completed: jobs, and others that are not restarted."""
     return frozenset(
         name
         for name, service in stack.services.items()
-        if _may_end(service) and not active_tasks(service, listing) and _has_run(service, listing)
+        if _can_complete(service)
+        and not active_tasks(service, listing)
+        and _has_completed_task(service, listing)
     )
 
 
-def _may_end(service: Json) -> bool:
+def _can_complete(service: Json) -> bool:
     spec = part(service, "Spec")
     mode = part(spec, "Mode")
     if any(mode.get(kind) is not None for kind in ("ReplicatedJob", "GlobalJob")):
@@ -152,7 +154,7 @@ def _may_end(service: Json) -> bool:
     return text(policy, "Condition") in ("none", "on-failure")
 
 
-def _has_run(service: Json, listing: Listing) -> bool:
+def _has_completed_task(service: Json, listing: Listing) -> bool:
     return any(
         text(task, "ServiceID") == text(service, "ID")
         and text(part(task, "Status"), "State") == "complete"
@@ -160,7 +162,7 @@ def _has_run(service: Json, listing: Listing) -> bool:
     )
 
 
-def _service(
+def _plan_service(
     name: str,
     service: Json,
     listing: Listing,
@@ -183,20 +185,22 @@ def _service(
     return ServiceMove(
         name,
         text(service, "ID"),
-        _count(service),
+        _replica_count(service),
         move,
         reason,
-        tuple(sorted(names[each] for each in data.homes if each in names)) if data.is_local else (),
+        tuple(sorted(names[node_id] for node_id in data.homes if node_id in names))
+        if data.is_local
+        else (),
         tuple(f"{port.get('PublishedPort')}/{text(port, 'Protocol') or 'tcp'}" for port in ports),
     )
 
 
 def _is_on_host_network(service: Json) -> bool:
     networks = parts(part(part(service, "Spec"), "TaskTemplate"), "Networks")
-    return any(text(each, "Target") == "host" for each in networks)
+    return any(text(network, "Target") == "host" for network in networks)
 
 
-def _count(service: Json) -> str:
+def _replica_count(service: Json) -> str:
     if is_global(service):
         return "global"
     mode = part(part(service, "Spec"), "Mode")
@@ -206,7 +210,7 @@ def _count(service: Json) -> str:
 
 
 def _notes(service: Json, listing: Listing) -> Iterable[str]:
-    """Yield what is not as in the Swarm."""
+    """Yield the ways in which a service will behave differently than in the Swarm."""
     container = part(part(part(service, "Spec"), "TaskTemplate"), "ContainerSpec")
     has_host_port = any(
         text(port, "PublishMode") == "host" for port in parts(part(service, "Endpoint"), "Ports")
@@ -224,12 +228,12 @@ def _notes(service: Json, listing: Listing) -> Iterable[str]:
 def _problems(
     service: Json, listing: Listing, *, has_ended: bool, is_placed: bool
 ) -> Iterable[str]:
-    """Yield what keeps a service from moving."""
+    """Yield the problems that block a service's migration."""
     data = data_of(service, listing)
-    for own_id, name in lost_nodes(service, listing).items():
+    for node_id, name in lost_nodes(service, listing).items():
         yield (
             f"the Swarm believes that its task on {name} is running, but that machine is "
-            f"down: start it, or `docker node rm --force {own_id}`"
+            f"down: start it, or `docker node rm --force {node_id}`"
         )
     if data.is_local and not (data.homes or is_placed or has_ended or is_global(service)):
         yield (
@@ -237,11 +241,11 @@ def _problems(
             f"({', '.join((*data.volumes, *data.folders))}): name that machine in the file, with "
             "a constraint such as `node.hostname == n1`"
         )
-    own = [name for name in data.volumes if reach(name) is Reach.SLOT]
-    if own and len(data.homes) > 1 and not is_global(service):
-        yield f"each replica has its own data ({', '.join(own)}): move those volumes by hand"
+    per_slot = [name for name in data.volumes if reach(name) is Reach.SLOT]
+    if per_slot and len(data.homes) > 1 and not is_global(service):
+        yield f"each replica has its own data ({', '.join(per_slot)}): move those volumes by hand"
     if (
-        _may_end(service)
+        _can_complete(service)
         and not has_ended
         and "Job" in "".join(part(part(service, "Spec"), "Mode"))
     ):
@@ -253,13 +257,13 @@ def _problems(
 
 @dataclass(frozen=True, slots=True)
 class WrittenStack:
-    """The files of a stack.
+    """A stack's Compose file, as read back from disk.
 
     Attributes:
-        file: Path of the Compose file.
-        secrets: Full names of the secrets that it needs.
+        file: Its path.
+        secrets: The full names of the secrets that it needs.
         problems: What is wrong with it.
-        placed: Services that it holds on machines of its choice.
+        placed: The services that it constrains to particular nodes.
     """
 
     file: str
@@ -274,7 +278,7 @@ def plan_of(
     machines: tuple[Machine, ...],
     written: Mapping[str, WrittenStack],
 ) -> Plan:
-    """Return how stacks move.
+    """Return the migration plan.
 
     Args:
         listing: What the Swarm has.
@@ -282,27 +286,33 @@ def plan_of(
         machines: Its nodes.
         written: Their files by project.
     """
-    names = {each.swarm_id: each.name for each in machines}
-    moves = {stack.name: _stack(stack, listing, names, written[stack.project]) for stack in stacks}
-    steps = _together({stack.name: _shared_networks(stack, listing) for stack in stacks})
+    names = {machine.swarm_id: machine.name for machine in machines}
+    moves = {
+        stack.name: _plan_stack(stack, listing, names, written[stack.project]) for stack in stacks
+    }
+    steps = _group_by_shared_networks(
+        {stack.name: _shared_networks(stack, listing) for stack in stacks}
+    )
     return Plan(machines, tuple(tuple(moves[name] for name in step) for step in steps))
 
 
-def _stack(
+def _plan_stack(
     stack: Stack, listing: Listing, names: Mapping[str, str], written: WrittenStack
 ) -> StackMove:
     ended = ended_services(stack, listing)
     services, notes, problems = [], [], list(written.problems)
     for name, service in stack.services.items():
         has_ended = name in ended
-        services.append(_service(name, service, listing, names, has_ended=has_ended))
-        notes += [f"{name}: {each}" for each in _notes(service, listing)]
-        found = _problems(service, listing, has_ended=has_ended, is_placed=name in written.placed)
-        problems += [f"{name}: {each}" for each in found]
+        services.append(_plan_service(name, service, listing, names, has_ended=has_ended))
+        notes += [f"{name}: {note}" for note in _notes(service, listing)]
+        blockers = _problems(
+            service, listing, has_ended=has_ended, is_placed=name in written.placed
+        )
+        problems += [f"{name}: {problem}" for problem in blockers]
     templates = {
-        text(part(each, "Spec"), "Name")
-        for each in listing.secrets
-        if part(part(each, "Spec"), "Templating")
+        text(part(secret, "Spec"), "Name")
+        for secret in listing.secrets
+        if part(part(secret, "Spec"), "Templating")
     }
     problems += [
         f"secret {name} is a template, and the Swarm only reveals it filled in: write "
@@ -322,27 +332,27 @@ def _stack(
 
 
 def _shared_networks(stack: Stack, listing: Listing) -> frozenset[str]:
-    """Return the networks that a stack's services are on; those of an engine connect nobody."""
-    own = {
+    """Return the ids of the overlay networks that a stack's services are attached to."""
+    overlay_ids = {
         text(network, "Id")
         for network in listing.networks
         if text(network, "Name") not in ("host", "none", "bridge", "ingress")
     }
     return frozenset(
-        text(each, "Target")
+        text(network, "Target")
         for service in stack.services.values()
-        for each in parts(part(part(service, "Spec"), "TaskTemplate"), "Networks")
-        if text(each, "Target") in own
+        for network in parts(part(part(service, "Spec"), "TaskTemplate"), "Networks")
+        if text(network, "Target") in overlay_ids
     )
 
 
-def _together(networks: Mapping[str, frozenset[str]]) -> list[list[str]]:
-    """Return stacks in steps: who shares a network, also through others, moves together."""
+def _group_by_shared_networks(networks: Mapping[str, frozenset[str]]) -> list[list[str]]:
+    """Group stacks into steps; those that share a network, even indirectly, move together."""
     steps: list[tuple[frozenset[str], list[str]]] = []
-    for name, own in networks.items():
-        joined = [step for step in steps if step[0] & own]
-        at = steps.index(joined[0]) if joined else len(steps)
-        together = [each for _, names in joined for each in names]
+    for name, network_ids in networks.items():
+        joined = [step for step in steps if step[0] & network_ids]
+        index = steps.index(joined[0]) if joined else len(steps)
+        together = [member for _, names in joined for member in names]
         steps = [step for step in steps if step not in joined]
-        steps.insert(at, (own.union(*(each for each, _ in joined)), [*together, name]))
+        steps.insert(index, (network_ids.union(*(ids for ids, _ in joined)), [*together, name]))
     return [names for _, names in steps]

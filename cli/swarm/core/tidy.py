@@ -1,6 +1,6 @@
-"""Leaves out of a Compose file what goes without saying, and writes values as people do.
+"""Simplifies a generated Compose file: drops defaults and uses short forms and readable units.
 
-It means the same before and after.
+The meaning of the file does not change.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from dray.units import format_bytes, format_cpus, format_duration, parse_cpus, p
 
 __all__ = ["tidy"]
 
-_DURATIONS: Final = frozenset(
+_DURATION_KEYS: Final = frozenset(
     {
         "delay", "interval", "monitor", "start_interval", "start_period", "stop_grace_period",
         "timeout", "window",
     }
 )  # fmt: skip
-_MODE: Final = 0o444  # of configs and secrets
-_UPDATE: Final = {
+_DEFAULT_FILE_MODE: Final = 0o444  # of configs and secrets
+_DEFAULT_UPDATE_CONFIG: Final = {
     "parallelism": 1,
     "delay": "0s",
     "failure_action": "pause",
@@ -28,51 +28,51 @@ _UPDATE: Final = {
     "max_failure_ratio": 0,
     "order": "stop-first",
 }
-_DEPLOY: Final[Json] = {
+_DEFAULT_DEPLOY: Final[Json] = {
     "mode": "replicated",
     "endpoint_mode": "vip",
     "restart_policy": {"condition": "any", "delay": "5s", "window": "0s"},
-    "update_config": _UPDATE,
-    "rollback_config": _UPDATE,
+    "update_config": _DEFAULT_UPDATE_CONFIG,
+    "rollback_config": _DEFAULT_UPDATE_CONFIG,
 }
 
 
 def tidy(file: Json) -> Json:
-    """Return a Compose file that means the same and says less."""
-    services = {name: _service(service) for name, service in file["services"].items()}
-    found = file | {"services": services}
-    networks = found.get("networks", {})
+    """Return an equivalent but shorter Compose file."""
+    services = {name: _simplify_service(service) for name, service in file["services"].items()}
+    result = file | {"services": services}
+    networks = result.get("networks", {})
     if networks.get("default") == {}:  # every file has it
-        networks = {key: each for key, each in networks.items() if key != "default"}
-    found["networks"] = {key: each or None for key, each in networks.items()}
-    return {key: value for key, value in found.items() if value}
+        networks = {key: network for key, network in networks.items() if key != "default"}
+    result["networks"] = {key: network or None for key, network in networks.items()}
+    return {key: value for key, value in result.items() if value}
 
 
-def _service(service: Json) -> Json:
-    found: Json = {}
+def _simplify_service(service: Json) -> Json:
+    result: Json = {}
     for key, value in service.items():
-        value = _written(key, value)
-        short = _SHORT.get(key)
-        found[key] = [short(each) for each in value] if short else value
-    if found.get("stop_grace_period") == "10s":
-        del found["stop_grace_period"]
-    if networks := found.pop("networks", None):
+        value = _humanize(key, value)
+        short = _SHORTENERS.get(key)
+        result[key] = [short(item) for item in value] if short else value
+    if result.get("stop_grace_period") == "10s":
+        del result["stop_grace_period"]
+    if networks := result.pop("networks", None):
         if any(networks.values()):
-            found["networks"] = {key: each or None for key, each in networks.items()}
+            result["networks"] = {key: options or None for key, options in networks.items()}
         elif list(networks) != ["default"]:
-            found["networks"] = list(networks)
-    is_job = found["deploy"].get("mode", "").endswith("-job")
-    found["deploy"] = _without(found["deploy"], {} if is_job else _DEPLOY)
-    return found
+            result["networks"] = list(networks)
+    is_job = result["deploy"].get("mode", "").endswith("-job")
+    result["deploy"] = _drop_defaults(result["deploy"], {} if is_job else _DEFAULT_DEPLOY)
+    return result
 
 
-def _written(key: str, value: Any) -> Any:
-    """Return a value with durations, sizes and shares as people write them."""
-    if isinstance(value, dict) and key not in _FREE:
-        return {name: _written(name, each) for name, each in value.items()}
+def _humanize(key: str, value: Any) -> Any:
+    """Rewrite durations, sizes and CPU counts in readable units."""
+    if isinstance(value, dict) and key not in _FREEFORM_KEYS:
+        return {name: _humanize(name, item) for name, item in value.items()}
     if isinstance(value, list):
-        return [_written("", each) if isinstance(each, dict) else each for each in value]
-    if key in _DURATIONS and isinstance(value, str):
+        return [_humanize("", item) if isinstance(item, dict) else item for item in value]
+    if key in _DURATION_KEYS and isinstance(value, str):
         return format_duration(parse_duration(value))
     if key == "memory":
         return format_bytes(int(value)).removesuffix("iB").removesuffix("B")
@@ -81,42 +81,42 @@ def _written(key: str, value: Any) -> Any:
     return value
 
 
-_FREE: Final = frozenset({"environment", "labels", "sysctls", "driver_opts", "options"})
-"""Maps whose keys people choose."""
+_FREEFORM_KEYS: Final = frozenset({"environment", "labels", "sysctls", "driver_opts", "options"})
+"""Maps with user-defined keys, which are left untouched."""
 
 
-def _without(told: Mapping[str, Any], usual: Mapping[str, Any]) -> Json:
-    """Return what differs from what is usual."""
-    found: Json = {}
-    for key, value in told.items():
+def _drop_defaults(values: Mapping[str, Any], usual: Mapping[str, Any]) -> Json:
+    """Return the values that differ from the defaults."""
+    changed: Json = {}
+    for key, value in values.items():
         if isinstance(value, dict) and isinstance(usual.get(key), dict):
-            value = _without(value, usual[key])
+            value = _drop_defaults(value, usual[key])
             if not value:
                 continue
         if key not in usual or value != usual[key]:
-            found[key] = value
-    return found
+            changed[key] = value
+    return changed
 
 
 # --- short forms ---
 
 
-def _port(port: Json) -> Any:
-    """Return a port as `8080:80/udp`, unless more is said of it."""
-    found = {
+def _shorten_port(port: Json) -> Any:
+    """Return a port in the short form `8080:80/udp`, if that can express it."""
+    fields = {
         key: value
         for key, value in port.items()
         if (key, value) not in (("protocol", "tcp"), ("mode", "ingress"))
     }
-    if not found.keys() <= {"target", "published", "protocol"}:
-        return found
-    protocol = f"/{found['protocol']}" if "protocol" in found else ""
-    published = f"{found['published']}:" if "published" in found else ""
-    return f"{published}{found['target']}{protocol}"
+    if not fields.keys() <= {"target", "published", "protocol"}:
+        return fields
+    protocol = f"/{fields['protocol']}" if "protocol" in fields else ""
+    published = f"{fields['published']}:" if "published" in fields else ""
+    return f"{published}{fields['target']}{protocol}"
 
 
-def _mount(mount: Json) -> Any:
-    """Return a volume as `data:/data:ro`, unless more is said of it."""
+def _shorten_mount(mount: Json) -> Any:
+    """Return a volume mount in the short form `data:/data:ro`, if that can express it."""
     is_plain = mount.keys() <= {"type", "source", "target", "read_only"}
     if mount["type"] != "volume" or "source" not in mount or not is_plain:
         return mount
@@ -125,23 +125,23 @@ def _mount(mount: Json) -> Any:
     return f"{mount['source']}:{mount['target']}{':ro' if mount.get('read_only') else ''}"
 
 
-def _file(usual: Callable[[str], str]) -> Callable[[Json], Any]:
+def _file_shortener(usual: Callable[[str], str]) -> Callable[[Json], Any]:
     def short(reference: Json) -> Any:
         """Return a config or secret by its name alone, unless it has another place or mode."""
-        found = dict(reference)
-        if found.get("target") == usual(found["source"]):
-            del found["target"]
-        mode = found.pop("mode", _MODE)
-        if mode != _MODE:
-            found["mode"] = f"{mode:04o}"
-        return found["source"] if list(found) == ["source"] else found
+        fields = dict(reference)
+        if fields.get("target") == usual(fields["source"]):
+            del fields["target"]
+        mode = fields.pop("mode", _DEFAULT_FILE_MODE)
+        if mode != _DEFAULT_FILE_MODE:
+            fields["mode"] = f"{mode:04o}"
+        return fields["source"] if list(fields) == ["source"] else fields
 
     return short
 
 
-_SHORT: Final[Mapping[str, Callable[[Json], Any]]] = {
-    "ports": _port,
-    "volumes": _mount,
-    "configs": _file(lambda name: f"/{name}"),
-    "secrets": _file(lambda name: name),
+_SHORTENERS: Final[Mapping[str, Callable[[Json], Any]]] = {
+    "ports": _shorten_port,
+    "volumes": _shorten_mount,
+    "configs": _file_shortener(lambda name: f"/{name}"),
+    "secrets": _file_shortener(lambda name: name),
 }

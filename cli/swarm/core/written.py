@@ -1,4 +1,4 @@
-"""Says whether a Compose file can take the place of a Swarm's stack: people may have changed it."""
+"""Checks that a Compose file, which the user may have edited, can replace its Swarm stack."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ __all__ = ["objections", "placed_services"]
 
 
 def objections(found: Loaded | Rejected, project: str, services: Iterable[str]) -> tuple[str, ...]:
-    """Return what is wrong with a file.
+    """Return the problems that keep a file from replacing its stack.
 
-    What has another name there than in the Swarm would run on both sides at once, on the same data.
+    A service that was renamed would run on both sides at once, on the same data.
 
     Args:
-        found: The content of the file, as dray reads it.
-        project: The project that the stack is to be.
-        services: The stack's services that have not done their work yet.
+        found: The result of loading the file.
+        project: The project name that the stack must have.
+        services: The stack's services that have not completed.
     """
     if isinstance(found, Rejected):
         return tuple(map(str, found.problems))
@@ -27,21 +27,22 @@ def objections(found: Loaded | Rejected, project: str, services: Iterable[str]) 
         problems.append(
             f"its project must be named {project} until it has moved, not {found.project.name}"
         )
-    there = {each.name for each in found.project.services}
+    in_file = {service.name for service in found.project.services}
     problems += [
         f"{name} is not in the file, or has a profile there: keep it under this name "
         "until it has moved, or remove it from the Swarm first"
         for name in services
-        if name not in there
+        if name not in in_file
     ]
     return tuple(problems)
 
 
 def placed_services(project: ProjectSpec) -> frozenset[str]:
-    """Return the services that constraints hold on some machines; a role says little."""
+    """Return the services that are constrained to particular nodes; role and platform aside."""
     return frozenset(
         service.name
         for service in project.services
-        for each in service.placement.constraints
-        if each.op is ConstraintOp.EQUAL and not each.key.startswith(("node.role", "node.platform"))
+        for constraint in service.placement.constraints
+        if constraint.op is ConstraintOp.EQUAL
+        and not constraint.key.startswith(("node.role", "node.platform"))
     )
