@@ -1,4 +1,4 @@
-"""The Compose loader: files to a normalised project, every problem with its file, line and column.
+"""Loads Compose files into a normalised project, reporting each problem with its position.
 
 `load` is pure: it reads files only through the `FileSystem` it is given, and takes the environment
 as a value.

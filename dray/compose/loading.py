@@ -1,4 +1,4 @@
-"""`load`: from Compose files to a project."""
+"""Implements `load`, which turns Compose files into a project spec."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def load(request: LoadRequest, files: FileSystem) -> Loaded | Rejected:
 
 
 def project_of(reading: Reading, request: LoadRequest) -> Projected:
-    """Convert what was read, for `load` and for `dray config` alike."""
+    """Convert the canonical config to a project, for both `load` and `dray config`."""
     canonical, redact = reading.canonical, reading.redactor.redact
     assert canonical is not None
     projected = to_project(
@@ -62,10 +62,10 @@ def project_of(reading: Reading, request: LoadRequest) -> Projected:
 
 
 def problems_of(reading: Reading, projected: Projected) -> tuple[Problem, ...]:
-    """Return everything that is wrong with files that are rejected; nothing if they are not.
+    """Return all problems of files that are rejected; empty if they are accepted.
 
-    Faults are told with the rest, but for those that only follow from it. What dray cannot carry
-    out yet is no mistake.
+    Faults are reported along with them, unless they are only consequences. Unsupported keys do not
+    count as problems.
     """
     problems = reading.problems
     if not problems and not projected.problems:
@@ -75,7 +75,7 @@ def problems_of(reading: Reading, projected: Projected) -> tuple[Problem, ...]:
 
 
 def refusals_of(projected: Projected) -> tuple[Problem, ...]:
-    """Return what cannot be carried out, by position."""
+    """Return the faults and unsupported settings, sorted by position."""
     return tuple(sorted((*projected.faults, *projected.refusals), key=_order))
 
 

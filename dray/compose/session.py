@@ -1,4 +1,4 @@
-"""The state of one load: files read, environment, limits, problems."""
+"""Holds the state of one Compose load: file access, environment, size limits and problems."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from dray.errors import DrayError
 
 __all__ = ["FILES_MAX", "Session", "WithoutEnvFile"]
 
-# What "~" means without a HOME variable: Debian's home of users that have none. Never a folder
+# What "~" means without a HOME variable: Debian's home of users that have none. Never a directory
 # named "~" in the project.
 HOMELESS: Final = "/nonexistent"
 FILES_MAX: Final = 10_000  # files of one project; with an env file a service it is soon thousands
@@ -35,22 +35,22 @@ _FORMATS: Final = {"": parse_env, ".env": parse_env, "raw": parse_raw_env}
 
 
 class Session:
-    """The reading side of one load.
+    """The state of one load, through which all files are read.
 
     Attributes:
         request: What was asked for.
         problems: What is wrong so far.
         budget: What may still be read.
-        unset: Variables that were replaced by nothing, and where first.
+        unset: Variables that were unset, and where each was first used.
         used_files: Every file that was read, in order.
-        contents: What configs and secrets hold that a variable gives, by (section, name).
-        home: The user's home folder.
+        contents: Contents of configs and secrets that come from a variable, by (section, name).
+        home: The user's home directory.
         without_env_file: The environment if the project's `.env` is malformed.
         project_name: The project's name, once it is known.
         jobs: Names of the services that files have under `jobs:`.
         env_warnings: Values of env files that refer to variables which are not set.
         redactor: Knows where confidential values were used.
-        local_sources: Bind mount sources that were written relative to this machine.
+        local_sources: Bind mount sources that were written relative to this host.
     """
 
     def __init__(self, request: LoadRequest, files: FileSystem) -> None:
@@ -75,8 +75,8 @@ class Session:
         self._documents: dict[str, list[Document]] = {}
 
     def exists(self, path: str) -> bool:
-        """Return whether there is a file or folder of that name."""
-        return _is_proper(path) and self._files.exists(path)
+        """Return whether there is a file or directory of that name."""
+        return _is_valid_path(path) and self._files.exists(path)
 
     def is_file(self, path: str) -> bool:
         """Return whether something other than a directory is there: `.env` may be a virtualenv."""
@@ -89,7 +89,7 @@ class Session:
                 self.problems.add(mark, where, f"the project has more than {FILES_MAX:,} files")
                 raise Refused
             self.used_files[path] = None
-        if not _is_proper(path):
+        if not _is_valid_path(path):
             self.problems.add(mark, where, f"{path[:80]!r} is not a path of a file")
             return None
         try:
@@ -115,7 +115,7 @@ class Session:
     def measure(self, path: str, bytes_max: int) -> tuple[int, int]:
         """Return the lines and bytes of a file that is read later; zeros if it cannot be read."""
         try:
-            content = (self._files.read(path, bytes_max) if _is_proper(path) else None) or b""
+            content = (self._files.read(path, bytes_max) if _is_valid_path(path) else None) or b""
         except DrayError:
             return 0, 0
         return max(content.count(b"\n"), content.count(b"\r")), len(content)
@@ -126,7 +126,7 @@ class Session:
         Raises:
             Refused: The project has read too much.
         """
-        if not _is_proper(path) or len(self.used_files) >= FILES_MAX:
+        if not _is_valid_path(path) or len(self.used_files) >= FILES_MAX:
             return None
         if (path, bytes_max) not in self._peeked:
             try:
@@ -141,7 +141,7 @@ class Session:
         return content
 
     def documents(self, path: str, mark: Mark | None, where: Keys | str) -> list[Document]:
-        """Return a Compose file's documents; the caller may use them up.
+        """Return a Compose file's documents; the caller may modify them.
 
         Raises:
             Unread: It cannot be read.
@@ -152,7 +152,7 @@ class Session:
         return documents
 
     def peek_documents(self, path: str, mark: Mark | None, where: Keys | str) -> list[Document]:
-        """Return a Compose file's documents, to look at only.
+        """Return a Compose file's documents from the cache; they must not be modified.
 
         Raises:
             Unread: It cannot be read.
@@ -187,7 +187,7 @@ class Session:
         return f"{path}/".startswith(tuple(self._user_directories))
 
     def spend(self, values: int, mark: Mark | None, where: Keys | str, characters: int = 0) -> None:
-        """Count values and characters that `extends`, a variable or a range adds.
+        """Charge the size budget for what `extends`, a variable or a range adds.
 
         Raises:
             Refused: There are too many.
@@ -205,7 +205,7 @@ class Session:
         where: Keys | str = "",
         file_format: str = "",
     ) -> bool:
-        """Add the variables of an env file, or record why it cannot be read; return which."""
+        """Add the variables of an env file, or record a problem; return whether it was read."""
         parse = _FORMATS.get(file_format)
         if parse is None:
             message = f"{file_format!r} is not a format of env files"
@@ -237,7 +237,7 @@ class Session:
     def with_default_env_file(
         self, environment: Mapping[str, str], path: str
     ) -> dict[str, str] | WithoutEnvFile:
-        """Return an environment with what the project's `.env` adds to it; it wins over that.
+        """Return an environment plus the project's `.env`; existing variables win.
 
         Raises:
             Unread: It cannot be read.
@@ -258,7 +258,7 @@ class Session:
     def with_env_files(
         self, environment: Mapping[str, str], paths: list[str], mark: Mark | None, where: Keys | str
     ) -> dict[str, str]:
-        """Return an environment with what env files add to it; it wins over them.
+        """Return an environment plus some env files; existing variables win.
 
         Raises:
             Unread: One cannot be read: variables that it sets would be missing.
@@ -273,14 +273,14 @@ class Session:
 
 
 class WithoutEnvFile(UserDict[str, str]):
-    """An environment without a malformed `.env`, which is an error once the project needs it.
+    """The environment used when `.env` is malformed; it records whether that file was needed.
 
-    `docker stack deploy` reads no `.env`: what lies beside a stack file may be a script for shells.
+    `docker stack deploy` reads no `.env`, so the one beside a stack file may be a shell script.
 
     Attributes:
         mark: The malformed line.
         message: What is wrong with it.
-        is_needed: Whether a variable was asked for that is not there, and that the file names.
+        is_needed: Whether a missing variable was looked up that the file mentions.
     """
 
     def __init__(self, given: Mapping[str, str], mark: Mark, message: str, content: bytes) -> None:
@@ -303,5 +303,5 @@ class WithoutEnvFile(UserDict[str, str]):
         raise KeyError(name)
 
 
-def _is_proper(path: str) -> bool:
+def _is_valid_path(path: str) -> bool:
     return posixpath.isabs(path) and "\0" not in path and len(path) <= 4096

@@ -1,4 +1,4 @@
-"""The input and output types of the loader."""
+"""Defines the input and output types of the Compose loader."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ COMPOSE_BYTES_MAX: Final = 16_777_216
 """Bytes of one file: programs write files of thousands of services."""
 
 PROBLEMS_MAX: Final = 100
-"""Problems of one load that are told; more help nobody."""
+"""Problems reported per load."""
 
 
 class FileSystem(Protocol):
@@ -48,7 +48,7 @@ class FileSystem(Protocol):
         ...
 
     def exists(self, path: str) -> bool:
-        """Return whether there is a file or folder of that name."""
+        """Return whether there is a file or directory of that name."""
         ...
 
 
@@ -58,14 +58,15 @@ class LoadRequest:
 
     Attributes:
         files: Absolute paths of Compose files; later ones are merged over earlier ones.
-        project_name: The project's name; None: what the file or its folder says.
+        project_name: The project's name; None: what the file or its directory says.
         project_directory: Absolute path that relative paths are resolved against; None: the first
-            file's folder.
+            file's directory.
         profiles: Active profiles; "*" stands for all.
-        services: Services that are named: those with profiles bring them, unless one is active.
+        services: Explicitly named services. Each activates its profiles, unless one is already
+            active.
         environment: Variables for interpolation; they win over those of env files.
-        env_files: Files with variables in place of the project folder's `.env`; None: that one, if
-            it exists.
+        env_files: Files with variables instead of the project directory's `.env`; None: that one,
+            if it exists.
         interpolate: Whether `${…}` is replaced.
         allow_ignored: Load although some keys have no effect here; they are listed in
             `Loaded.ignored`.
@@ -97,7 +98,7 @@ class Position:
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """Something wrong, or ignored, in a file.
+    """An error or a warning about a Compose file.
 
     Attributes:
         position: Where; None when it is about no particular place (no file at all).
@@ -112,7 +113,7 @@ class Problem:
     hint: str = ""
 
     def __str__(self) -> str:
-        """Return the problem as one line for people."""
+        """Return the problem as one line for display."""
         place = f"{self.position}: " if self.position else ""
         subject = f"{self.path}: " if self.path else ""
         hint = f" ({self.hint})" if self.hint else ""
@@ -136,20 +137,20 @@ class Build:
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """A project whose files are right.
+    """A project that was loaded successfully.
 
     Attributes:
-        project: What the cluster is asked for; complete only when there are no `refusals`.
-        config: The normalised project in the shape that the official tool prints: plain dicts,
-            lists and scalars. Extensions (x-…) are kept everywhere.
+        project: The desired state; complete only when there are no `refusals`.
+        config: The normalised project in the shape that Docker Compose prints: plain dicts, lists
+            and scalars. Extensions (x-…) are kept everywhere.
         builds: What the client builds and pushes before it applies the project, sorted by service.
-        refusals: What dray cannot carry out (yet). `dray up` refuses because of them; with
-            `LoadRequest.allow_ignored` only those are left that cannot be ignored.
+        refusals: Unsupported settings, which make `dray up` refuse. With
+            `LoadRequest.allow_ignored` only those remain that cannot be ignored.
         ignored: What has no effect here, with the reason.
         warnings: Variables that were not set and were replaced by nothing.
         used_files: Every file that was read.
-        local_sources: Absolute sources of the bind mounts that were written relative to this
-            machine: as a relative path, or with `~`, `$HOME` or `$PWD`.
+        local_sources: Absolute sources of the bind mounts that were written relative to this host:
+            as a relative path, or with `~`, `$HOME` or `$PWD`.
     """
 
     project: ProjectSpec
@@ -164,7 +165,7 @@ class Loaded:
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
-    """A project that was refused; nothing of it was taken.
+    """A project that failed to load.
 
     Attributes:
         problems: Every problem that was found, by position; those without one first. At

@@ -1,1 +1,1 @@
-"""A merged tree in the one form that the Compose Specification calls canonical."""
+"""Normalises a merged Compose tree to the canonical form that `docker compose config` prints."""

@@ -1,4 +1,4 @@
-"""Makes the canonical project of a request, with the place of each part."""
+"""Loads, merges and validates Compose files into a canonical config with source positions."""
 
 from __future__ import annotations
 
@@ -23,24 +23,24 @@ from dray.compose.types import COMPLETED, FileSystem, LoadRequest, Position, Pro
 
 __all__ = ["Canonical", "Reading", "canonicalise", "read_project"]
 
-_NAMELESS: Final = "project"  # what a project is called while its name is wrong
+_PLACEHOLDER_NAME: Final = "project"  # placeholder while the project's name is invalid
 
 
 @dataclass(frozen=True, slots=True)
 class Canonical:
-    """A project as its files mean it.
+    """A project's canonical config, and what else loading has found.
 
     Attributes:
-        config: The project in the shape that the official tool prints; extensions are kept.
+        config: The project in the shape that Docker Compose prints; extensions are kept.
         used_files: Every file that was read.
-        contents: What configs and secrets hold, by ("configs" or "secrets", name), where a file, a
-            variable or the project itself says it; and profiles that `security_opt` names.
+        contents: Contents of configs and secrets by ("configs" or "secrets", name), from a file, a
+            variable or inline; and the seccomp profiles that `security_opt` names.
         disabled: Names of services that no active profile enables.
-        awaited: Those that such services wait for to complete.
+        awaited: Services whose completion those disabled services depend on.
         is_stack: Any service has a `deploy:`, be it enabled or not.
         environment: The variables that were used, `.env` included.
-        warnings: What was replaced by nothing or left out.
-        local_sources: Bind mount sources that were written relative to this machine.
+        warnings: Unset variables and ignored entries.
+        local_sources: Bind mount sources that were written relative to this host.
     """
 
     config: dict[str, Any]
@@ -59,7 +59,7 @@ class Canonical:
         return {}
 
     def where(self, path: Keys) -> Position | None:
-        """Return where the value at a path of `config` was written, or what it is part of.
+        """Return the source position of the value at a path of `config`, or of its parent.
 
         None if nothing of it came from a file.
         """
@@ -69,7 +69,7 @@ class Canonical:
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """What could be read of a project's files.
+    """The result of reading a project's files, possibly with problems.
 
     Attributes:
         canonical: The project without what was refused; None if loading ended early.
@@ -102,7 +102,7 @@ def canonicalise(request: LoadRequest, files: FileSystem) -> Canonical | Rejecte
 
 
 def read_project(request: LoadRequest, files: FileSystem) -> Reading:
-    """Do the same, and return what is sound of a project with problems as well.
+    """Like `canonicalise`, but also return the valid part of a project that has problems.
 
     Args:
         request: What to load, and how.
@@ -114,7 +114,7 @@ def read_project(request: LoadRequest, files: FileSystem) -> Reading:
     except Refused:
         canonical = None
     without = session.without_env_file
-    if without is not None and without.is_needed:  # the rest may follow from it
+    if without is not None and without.is_needed:  # other problems may be consequences
         problems = Problems()
         problems.add(without.mark, "", without.message)
         return Reading(None, problems)
@@ -126,39 +126,41 @@ def _canonicalise(session: Session) -> Canonical:
     if not request.files:
         problems.add(None, "", "no file is given", "name one with -f")
         raise Refused
-    folder = request.project_directory or posixpath.dirname(request.files[0])
-    environment = _environment(session, folder)
+    directory = request.project_directory or posixpath.dirname(request.files[0])
+    environment = _environment(session, directory)
     session.project_name = environment["COMPOSE_PROJECT_NAME"] = _project_name(
-        session, folder, environment
+        session, directory, environment
     )
-    tree = load_tree(session, list(request.files), Scope(folder, environment))
+    tree = load_tree(session, list(request.files), Scope(directory, environment))
     if not tree and not problems:
         problems.add((request.files[0], 1, 1), "", "is empty", "a Compose file has `services:`")
     count_repeats(session, tree, environment)
     normalise(tree, session.project_name, environment)
     tree["name"] = session.project_name
     services: Mapping[str, Map] = tree.get("services") or {}
-    is_stack = any(each.get("deploy") is not None for each in services.values())
+    is_stack = any(service.get("deploy") is not None for service in services.values())
     # A variable may hold HOST:ADDRESS.
-    left_out = list(_without_address(services)) if is_stack and request.interpolate else []
+    left_out = (
+        list(_drop_hosts_without_address(services)) if is_stack and request.interpolate else []
+    )
     config = shape(tree, problems, keep_templates=not request.interpolate)
     problems.settle(config)
     disabled, awaited = _apply_profiles(session, config, environment)
     if request.interpolate:
         check_project(config, frozenset(disabled), problems)
         problems.settle(config)
-    _share_scale(config)
+    _copy_scale_to_replicas(config)
     count_env_files(session, config)
     for name, service in config["services"].items():
         _read_env_files(session, name, service, environment)
         _read_label_files(session, name, service)
     problems.settle(config)
-    warnings = [_unset(name, mark) for name, mark in session.unset.items()]
+    warnings = [_unset_warning(name, mark) for name, mark in session.unset.items()]
     warnings += [*session.env_warnings, *session.redactor.redact(left_out)]
     if (without := session.without_env_file) is not None:
         message = f"{without.message}; this file is skipped"
         warnings.append(Problem(Position(*without.mark), "", message))
-    contents = _contents(session, config) | _seccomp_profiles(session, config, folder)
+    contents = _read_contents(session, config) | _seccomp_profiles(session, config, directory)
     return Canonical(
         config,
         tuple(session.used_files),
@@ -172,8 +174,8 @@ def _canonicalise(session: Session) -> Canonical:
     )
 
 
-def _without_address(services: Mapping[str, Map]) -> Iterator[Problem]:
-    """Drop what is no host in the lists `extra_hosts`, as Swarm does, and yield what to say."""
+def _drop_hosts_without_address(services: Mapping[str, Map]) -> Iterator[Problem]:
+    """Drop `extra_hosts` entries without an address, as Swarm does; yield a warning for each."""
     for name, service in services.items():
         hosts = service.get("extra_hosts")
         if isinstance(hosts, Seq):
@@ -191,24 +193,24 @@ def _without_address(services: Mapping[str, Map]) -> Iterator[Problem]:
             service["extra_hosts"] = kept
 
 
-def _unset(name: str, mark: Mark | None) -> Problem:
+def _unset_warning(name: str, mark: Mark | None) -> Problem:
     position = Position(*mark) if mark else None
     return Problem(
         position, name, "is not set: an empty text is used", "set it, or write $$ for a dollar sign"
     )
 
 
-def _environment(session: Session, folder: str) -> dict[str, str] | WithoutEnvFile:
+def _environment(session: Session, directory: str) -> dict[str, str] | WithoutEnvFile:
     """Return the variables: those of the request, and those that env files add."""
     request = session.request
     given = dict(request.environment)
-    default = posixpath.join(folder, ".env")
+    default = posixpath.join(directory, ".env")
     if request.env_files is not None:
         return session.with_env_files(given, list(request.env_files), None, "env file")
     return session.with_default_env_file(given, default) if session.is_file(default) else given
 
 
-def _project_name(session: Session, folder: str, environment: Mapping[str, str]) -> str:
+def _project_name(session: Session, directory: str, environment: Mapping[str, str]) -> str:
     request, problems = session.request, session.problems
     given = request.project_name or environment.get("COMPOSE_PROJECT_NAME")
     if given:
@@ -220,7 +222,7 @@ def _project_name(session: Session, folder: str, environment: Mapping[str, str])
                 "and a letter or digit first"
             )
             problems.add(None, "name", message, hint)
-            return nearest or _NAMELESS
+            return nearest or _PLACEHOLDER_NAME
         return given
     named, mark = _name_in_files(session)
     if named and request.interpolate:
@@ -228,41 +230,41 @@ def _project_name(session: Session, folder: str, environment: Mapping[str, str])
             named = substitute(named, environment.get)
         except BadTemplate as error:
             problems.add(mark, ("name",), error.message, error.hint)
-            return _NAMELESS
-    name = project_name_of(named or posixpath.basename(folder.rstrip("/")))
+            return _PLACEHOLDER_NAME
+    name = project_name_of(named or posixpath.basename(directory.rstrip("/")))
     if not name:
         problems.add(mark, "name", "the project has no name", "set one with --project-name")
-        return _NAMELESS
+        return _PLACEHOLDER_NAME
     return name
 
 
 def _name_in_files(session: Session) -> tuple[str, Mark | None]:
-    found, mark = "", None
+    project_name, mark = "", None
     for path in session.request.files:
         for document in session.peek_documents(path, None, ""):
             name = document.root.get("name") if isinstance(document.root, Map) else None
             if isinstance(name, str) and name:
-                found, mark = name, document.root.mark_of("name")
-    return found, mark
+                project_name, mark = name, document.root.mark_of("name")
+    return project_name, mark
 
 
 def _apply_profiles(
     session: Session, config: Map, environment: Mapping[str, str]
 ) -> tuple[list[str], frozenset[str]]:
-    """Take services out that no active profile enables.
+    """Remove the services that no active profile enables.
 
     Returns:
-        Their names, and those that they wait for to complete.
+        Their names, and the services whose completion they depend on.
     """
     active = set(session.request.profiles)
     if not active:
-        active = {each.strip() for each in environment.get("COMPOSE_PROFILES", "").split(",")}
+        active = {profile.strip() for profile in environment.get("COMPOSE_PROFILES", "").split(",")}
     if "*" in active:
         return [], frozenset()
     services: Map = config["services"]
     for name in session.request.services:
-        own = set((services.get(name) or {}).get("profiles") or ())
-        active |= own if not own & active else set()
+        profiles = set((services.get(name) or {}).get("profiles") or ())
+        active |= profiles if not profiles & active else set()
     disabled = [
         name
         for name, service in services.items()
@@ -271,15 +273,15 @@ def _apply_profiles(
     awaited = frozenset(
         other
         for name in disabled
-        for other, told in (services[name].get("depends_on") or {}).items()
-        if told.get("condition") == COMPLETED
+        for other, dependency in (services[name].get("depends_on") or {}).items()
+        if dependency.get("condition") == COMPLETED
     )
     for name in disabled:
         services.drop(name)
     return disabled, awaited
 
 
-def _share_scale(config: Map) -> None:
+def _copy_scale_to_replicas(config: Map) -> None:
     for service in config["services"].values():
         if "scale" in service and "deploy" in service:
             service["deploy"]["replicas"] = service["scale"]
@@ -292,12 +294,12 @@ def _read_env_files(
     files = service.get("env_file")
     if not files:
         return
-    own: Map = service.get("environment") or Map(None)
-    variables = {key: value for key, value in own.items() if value is not None}
+    inline: Map = service.get("environment") or Map(None)
+    variables = {key: value for key, value in inline.items() if value is not None}
 
     def lookup(variable: str) -> str | None:
         value = environment.get(variable)
-        return own.get(variable) if value is None else value
+        return inline.get(variable) if value is None else value
 
     marks: dict[str, Mark | None] = {}
     for index, file in enumerate(files):
@@ -311,10 +313,10 @@ def _read_env_files(
         session.redactor.note_env_file(mark)
         marks |= {key: mark for key, value in added.items() if variables.get(key) != value}
         variables |= added
-    merged = Map(own.mark)
-    for key in sorted({*variables, *own}):
-        if key in own:
-            merged.take(key, own)
+    merged = Map(inline.mark)
+    for key in sorted({*variables, *inline}):
+        if key in inline:
+            merged.take(key, inline)
         else:
             merged.put(key, variables[key], marks.get(key))
     if merged:
@@ -326,36 +328,36 @@ def _read_label_files(session: Session, name: str, service: Map) -> None:
     if not files:
         return
     labels: dict[str, str] = {}
-    own: Map = service.get("labels") or Map(None)
+    inline: Map = service.get("labels") or Map(None)
     for index, path in enumerate(files):
         added: dict[str, str] = {}
         where: Keys = ("services", name, "label_file", index)
         session.env_file(path, added, labels.get, files.mark_of(index), where)
         labels |= added
-    merged = Map(own.mark)
-    for key in sorted({*labels, *own}):
-        if key in own:
-            merged.take(key, own)
+    merged = Map(inline.mark)
+    for key in sorted({*labels, *inline}):
+        if key in inline:
+            merged.take(key, inline)
         else:
             merged.put(key, labels[key], service.marks.get("label_file"))
     if merged:
         service.put("labels", merged, service.marks.get("labels"))
 
 
-def _seccomp_profiles(session: Session, config: Map, folder: str) -> dict[Keys, bytes]:
+def _seccomp_profiles(session: Session, config: Map, directory: str) -> dict[Keys, bytes]:
     """Return the files that `security_opt: [seccomp=FILE]` names, of those that are there."""
     profiles: dict[Keys, bytes] = {}
     for name, service in config["services"].items():
         for index, option in enumerate(service.get("security_opt") or ()):
             if (path := seccomp_file(option)) is not None:
-                content = session.peek(posixpath.join(folder, path), ENV_BYTES_MAX)
+                content = session.peek(posixpath.join(directory, path), ENV_BYTES_MAX)
                 if content is not None:
                     profiles["services", name, "security_opt", index] = content
     return profiles
 
 
-def _contents(session: Session, config: Map) -> dict[Keys, bytes]:
-    """Return what configs and secrets hold, of those whose file is there and small enough."""
+def _read_contents(session: Session, config: Map) -> dict[Keys, bytes]:
+    """Return the contents of configs and secrets, skipping missing or oversized files."""
     contents: dict[Keys, bytes] = {}
     for section in ("configs", "secrets"):
         for name, entry in (config.get(section) or {}).items():

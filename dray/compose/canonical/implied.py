@@ -1,4 +1,4 @@
-"""Adds what a merged tree implies: networks, names, dependencies."""
+"""Fills in what Compose implies: the default network, resource names and implicit dependencies."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _NAMED_SECTIONS: Final = ("networks", "volumes", "configs", "secrets")
 
 
 def project_name_of(text: str) -> str:
-    """Return the proper project name that is nearest to a text; empty if nothing is left."""
+    """Normalise a string to a valid project name; empty if nothing is left."""
     return "".join(re.findall(r"[a-z0-9_-]", text.lower(), re.ASCII)).lstrip("_-")
 
 
@@ -27,7 +27,7 @@ def normalise(tree: Map, project_name: str, environment: Mapping[str, str]) -> N
     Args:
         tree: The merged files, with long syntaxes.
         project_name: The project's name, the prefix of its resources' names.
-        environment: Values for variables that are only named.
+        environment: Values for variables that are listed without one.
     """
     services = tree.get("services") or {}
     joined = [_join_default_network(service) for service in services.values()]
@@ -84,7 +84,7 @@ def _normalise_service(service: Map, environment: Mapping[str, str]) -> None:
 def _fill_variables(
     holder: Map, key: str, environment: Mapping[str, str], *, keep_unset: bool
 ) -> None:
-    """Give variables that are only named their value from the environment."""
+    """Fill in variables that are listed without a value from the environment."""
     values = holder.get(key)
     if isinstance(values, Map):
         for name in [name for name, value in values.items() if value is None]:

@@ -1,4 +1,4 @@
-"""Turns the short syntaxes of a tree into long ones, and fills in defaults.
+"""Expands Compose short syntax (ports, volumes and so on) to long syntax, and fills in defaults.
 
 Only what has the expected type is touched: the structural check reports the rest.
 """
@@ -21,7 +21,7 @@ _STARTED: Final = "service_started"
 
 
 def lengthen(session: Session, tree: Map) -> None:
-    """Turn short syntaxes into long ones, in place.
+    """Expand short syntax to long syntax, in place.
 
     In files that are not interpolated, what cannot be read is left alone.
 
@@ -37,25 +37,25 @@ def lengthen(session: Session, tree: Map) -> None:
         resources = tree.get(section)
         for name, resource in resources.items() if isinstance(resources, Map) else ():
             if isinstance(resource, Map):
-                _external(resource, (section, name), session.problems)
+                _expand_external(resource, (section, name), session.problems)
 
 
 def lengthen_service(session: Session, service: Map, name: str) -> None:
-    """Turn the short syntaxes of one service into long ones, in place."""
+    """Expand the short syntax of one service, in place."""
     path: Keys = ("services", name)
     sink = session.problems if session.request.interpolate else Problems()
-    _build(service)
+    _expand_build(service)
     _to_list(service, "label_file", "dns")
     _names_to_map(service, "networks")
     _names_to_map(service, "models")
-    _depends_on(service)
-    _env_files(service)
-    _gpus(service)
+    _expand_depends_on(service)
+    _expand_env_files(service)
+    _expand_gpus(service)
     for key in ("secrets", "configs"):
-        _each(service, key, _file_mount, path, sink)
-    _each(service, "devices", parse_device, path, sink)
-    _each(service, "volumes", parse_volume, path, sink)
-    _ports(session, service, path, sink)
+        _expand_items(service, key, _file_mount, path, sink)
+    _expand_items(service, "devices", parse_device, path, sink)
+    _expand_items(service, "volumes", parse_volume, path, sink)
+    _expand_ports(session, service, path, sink)
     develop = service.get("develop")
     watches = develop.get("watch") if isinstance(develop, Map) else None
     for watch in watches if isinstance(watches, Seq) else ():
@@ -66,13 +66,13 @@ def lengthen_service(session: Session, service: Map, name: str) -> None:
         service.put("extends", set_marks({"service": service["extends"]}, mark), mark)
     dns = service.get("dns")
     if isinstance(dns, Seq):
-        kept = [index for index, each in enumerate(dns) if each not in (None, "")]
+        kept = [index for index, server in enumerate(dns) if server not in (None, "")]
         marks = [dns.marks[index] for index in kept]
         dns[:] = [dns[index] for index in kept]
         dns.marks = marks
 
 
-def _build(service: Map) -> None:
+def _expand_build(service: Map) -> None:
     build = service.get("build")
     mark = service.mark_of("build")
     if isinstance(build, str):
@@ -84,14 +84,14 @@ def _build(service: Map) -> None:
     for key in ("provenance", "sbom"):
         if isinstance(build.get(key), bool):
             build[key] = scalar_text(build[key])
-    _each(build, "secrets", _file_mount, (), Problems())
+    _expand_items(build, "secrets", _file_mount, (), Problems())
     contexts = build.get("additional_contexts")
     if isinstance(contexts, Seq) and all(
-        isinstance(each, str) and "=" in each for each in contexts
+        isinstance(item, str) and "=" in item for item in contexts
     ):
         _pairs_to_map(build, "additional_contexts")
     ssh = build.get("ssh")
-    if isinstance(ssh, Seq) and all(isinstance(each, str) for each in ssh):
+    if isinstance(ssh, Seq) and all(isinstance(item, str) for item in ssh):
         _pairs_to_map(build, "ssh")
 
 
@@ -123,7 +123,7 @@ def _names_to_map(service: Map, key: str) -> None:
         service[key] = result
 
 
-def _depends_on(service: Map) -> None:
+def _expand_depends_on(service: Map) -> None:
     depends = service.get("depends_on")
     if isinstance(depends, Seq) and all(isinstance(name, str) for name in depends):
         result = Map(depends.mark)
@@ -132,25 +132,25 @@ def _depends_on(service: Map) -> None:
             result.put(name, set_marks({"condition": _STARTED, "required": True}, mark), mark, mark)
         service["depends_on"] = result
     elif isinstance(depends, Map):
-        for each in depends.values():
-            if isinstance(each, Map):
-                each.setdefault("condition", _STARTED)
-                each.setdefault("required", True)
+        for dependency in depends.values():
+            if isinstance(dependency, Map):
+                dependency.setdefault("condition", _STARTED)
+                dependency.setdefault("required", True)
 
 
-def _env_files(service: Map) -> None:
+def _expand_env_files(service: Map) -> None:
     _to_list(service, "env_file")
     files = service.get("env_file")
     if not isinstance(files, Seq):
         return
-    for index, each in enumerate(files):
-        if isinstance(each, str):
-            files[index] = set_marks({"path": each, "required": True}, files.mark_of(index))
-        elif isinstance(each, Map):
-            each.setdefault("required", True)
+    for index, file in enumerate(files):
+        if isinstance(file, str):
+            files[index] = set_marks({"path": file, "required": True}, files.mark_of(index))
+        elif isinstance(file, Map):
+            file.setdefault("required", True)
 
 
-def _gpus(service: Map) -> None:
+def _expand_gpus(service: Map) -> None:
     if service.get("gpus") == "all":
         mark = service.mark_of("gpus")
         service["gpus"] = set_marks([{"count": "all"}], mark)
@@ -160,14 +160,14 @@ def _file_mount(source: str) -> dict[str, Any]:
     return {"source": source}
 
 
-def _each(
+def _expand_items(
     holder: Map,
     key: str,
     parse: Callable[[str], dict[str, Any]],
     path: Keys,
     problems: Problems,
 ) -> None:
-    """Replace the texts of a list by what they stand for."""
+    """Replace each string in a list with its parsed form."""
     items = holder.get(key)
     if not isinstance(items, Seq):
         return
@@ -180,7 +180,7 @@ def _each(
                 problems.add(mark, (*path, key, index), str(error))
 
 
-def _ports(session: Session, service: Map, path: Keys, problems: Problems) -> None:
+def _expand_ports(session: Session, service: Map, path: Keys, problems: Problems) -> None:
     ports = service.get("ports")
     if not isinstance(ports, Seq):
         return
@@ -204,7 +204,7 @@ def _ports(session: Session, service: Map, path: Keys, problems: Problems) -> No
     service["ports"] = result
 
 
-def _external(resource: Map, path: Keys, problems: Problems) -> None:
+def _expand_external(resource: Map, path: Keys, problems: Problems) -> None:
     external = resource.get("external")
     if not isinstance(external, Map):
         return

@@ -1,4 +1,4 @@
-"""Writes a config as YAML that Compose reads back to the same."""
+"""Serialises a canonical config as YAML that Compose parses back to the same values."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ _WIDTH = 4096  # characters: no value is folded
 
 
 class _ComposeDumper(_Dumper):  # type: ignore[misc]
-    """A dumper that quotes what Compose, and not only PyYAML, would take for no text."""
+    """A dumper that also quotes strings that Compose would read as another type."""
 
     def ignore_aliases(self, data: object) -> bool:
         """Write every value out."""
         return True
 
 
-def _text(dumper: Any, value: str) -> Any:
+def _represent_string(dumper: Any, value: str) -> Any:
     style = None if isinstance(resolve(value), str) else "'"
     return dumper.represent_scalar("tag:yaml.org,2002:str", value, style=style)
 
 
-_ComposeDumper.add_representer(str, _text)
+_ComposeDumper.add_representer(str, _represent_string)
 
 
 def yaml_text(config: Mapping[str, Any], *, escape: bool = True) -> str:
@@ -40,18 +40,18 @@ def yaml_text(config: Mapping[str, Any], *, escape: bool = True) -> str:
         escape: Whether dollar signs are doubled, so that nothing is replaced when it is read.
     """
     view = yaml_view(config)
-    shown = _escaped(view) if escape else view
+    shown = _escape_dollars(view) if escape else view
     text: str = yaml.dump(
         shown, Dumper=_ComposeDumper, sort_keys=False, allow_unicode=True, width=_WIDTH
     )
     return text
 
 
-def _escaped(value: Any) -> Any:
+def _escape_dollars(value: Any) -> Any:
     if isinstance(value, str):
         return value.replace("$", "$$")
     if isinstance(value, Mapping):
-        return {key: _escaped(inner) for key, inner in value.items()}
+        return {key: _escape_dollars(inner) for key, inner in value.items()}
     if isinstance(value, list):
-        return [_escaped(inner) for inner in value]
+        return [_escape_dollars(inner) for inner in value]
     return value

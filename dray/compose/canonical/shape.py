@@ -1,7 +1,7 @@
-"""Gives a normalised tree the shape that the official tool prints.
+"""Converts a normalised tree to the value types and layout that `docker compose config` prints.
 
-Values get their final types: sizes as bytes in text, durations like "1m30s", labels as a mapping of
-texts. What is zero, false or empty is left out, as the official tool does.
+Sizes become strings of bytes, durations look like "1m30s", and labels become string mappings. Zero,
+false and empty values are omitted, as in Docker Compose.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from dray.units import parse_bytes, parse_duration
 
 __all__ = ["duration_text", "json_view", "shape", "yaml_view"]
 
-_Former: TypeAlias = Callable[[Any], Any]
+_Converter: TypeAlias = Callable[[Any], Any]
 _OMIT: Final = object()
 
 
 class _BadValue(Exception):
-    """A value cannot get its final type; the text says why."""
+    """A value cannot be converted to its canonical type; the message says why."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,11 +40,11 @@ class _Context:
 
 
 def shape(tree: Map, problems: Problems, *, keep_templates: bool = False) -> Map:
-    """Return a tree in its printed shape; extensions (x-…) are kept everywhere.
+    """Return a tree with canonical value types; extensions (x-…) are kept everywhere.
 
     Args:
         tree: A normalised tree.
-        problems: Gathers values that cannot get their final type.
+        problems: Collects values that cannot get their final type.
         keep_templates: Leave values with a variable in them as they are.
     """
     result = _record(tree, COMPOSE, (), _Context(problems, keep_templates))
@@ -53,13 +53,13 @@ def shape(tree: Map, problems: Problems, *, keep_templates: bool = False) -> Map
 
 
 def _shape(value: Any, kind: Kind, path: Keys, mark: Mark | None, context: _Context) -> Any:
-    """Return a value's printed shape, or `_OMIT`."""
-    former = _FORMERS.get(kind.form)
-    if former is not None:
+    """Return a value in canonical form, or `_OMIT`."""
+    converter = _CONVERTERS.get(kind.form)
+    if converter is not None:
         if value is None and kind.form not in _NULLABLE:
             return _OMIT
         try:
-            shaped = former(value)
+            shaped = converter(value)
         except (_BadValue, DrayError) as error:
             if context.keep_templates and "$" in str(value):
                 return value
@@ -171,11 +171,11 @@ def _float(value: Any) -> float | int:
     number = float_of(value) if isinstance(value, str) else value
     if isinstance(number, bool) or not isinstance(number, int | float):
         raise _BadValue(f"{scalar_text(value)!r} is not a number")
-    return _single(float(number))
+    return _shortest_float32(float(number))
 
 
-def _single(number: float) -> float | int:
-    """Return the shortest number that is the same in single precision, as the official tool has."""
+def _shortest_float32(number: float) -> float | int:
+    """Return the shortest decimal with the same float32 value, as Docker Compose prints it."""
     try:
         packed = struct.pack("<f", number)
     except OverflowError:
@@ -202,7 +202,7 @@ def _duration(value: Any) -> Any:
 
 
 def duration_text(duration_ns: int) -> str:
-    """Return a duration as the official tool prints it: "1m30s", "1h0m0s", "500ms", "0s"."""
+    """Return a duration as Docker Compose prints it: "1m30s", "1h0m0s", "500ms", "0s"."""
     if duration_ns < 1_000_000_000:
         for unit, unit_ns in (("ms", 1_000_000), ("µs", 1_000), ("ns", 1)):
             if duration_ns >= unit_ns:
@@ -244,10 +244,10 @@ def _ulimit(value: Any) -> Any:
     return result
 
 
-# ---- lists and mappings of texts -----------------------------------------------------------------
+# ---- lists and mappings of strings ---------------------------------------------------------------
 
 
-def _texts(value: Any) -> Seq:
+def _string_list(value: Any) -> Seq:
     if isinstance(value, Seq):
         return value
     result = Seq(None)
@@ -267,7 +267,7 @@ def _command(value: Any) -> Any:
     return result
 
 
-def _test(value: Any) -> Seq:
+def _healthcheck_test(value: Any) -> Seq:
     if isinstance(value, Seq):
         return value
     result = Seq(None)
@@ -277,7 +277,7 @@ def _test(value: Any) -> Seq:
 
 
 def _pairs_of(value: Any, unset: str | None, *, strict: bool = False) -> Map:
-    """Return `KEY=value` items or a mapping as a mapping of texts."""
+    """Return `KEY=value` items or a mapping as a mapping of strings."""
     result = Map(getattr(value, "mark", None))
     if isinstance(value, Map):
         for key in sorted(value):
@@ -314,12 +314,12 @@ def _lists(value: Map) -> Map:
 
 
 def _hosts(value: Any) -> Seq:
-    """Return `HOST=ADDRESS` texts, sorted."""
+    """Return `HOST=ADDRESS` strings, sorted."""
     hosts: list[tuple[str, str, Mark | None]] = []
     if isinstance(value, Map):
         for host, addresses in value.items():
             texts = addresses if isinstance(addresses, Seq) else [addresses or ""]
-            hosts += [(host, scalar_text(each), value.mark_of(host)) for each in texts]
+            hosts += [(host, scalar_text(text), value.mark_of(host)) for text in texts]
     else:
         for index, item in enumerate(value):
             separator = "=" if "=" in item else ":"
@@ -346,7 +346,7 @@ def _ssh(value: Any) -> Seq:
 
 
 _NULLABLE: Final = frozenset({"command"})
-_FORMERS: Final[Mapping[str, _Former]] = {
+_CONVERTERS: Final[Mapping[str, _Converter]] = {
     "bytes": _bytes,
     "command": _command,
     "count": _count,
@@ -363,9 +363,9 @@ _FORMERS: Final[Mapping[str, _Former]] = {
     "options": _pairs,
     "pairs": _pairs,
     "ssh": _ssh,
-    "test": _test,
+    "test": _healthcheck_test,
     "text": _text,
-    "texts": _texts,
+    "texts": _string_list,
     "ulimit": _ulimit,
     "variables": _variables,
 }
@@ -374,11 +374,11 @@ _FORMERS: Final[Mapping[str, _Former]] = {
 # ---- views ---------------------------------------------------------------------------------------
 
 _PRINTED_EXTENSIONS: Final = ("x-dray", "x-ports")  # what dray reads is part of what is printed
-_UNPRINTED_SECTION: Final = "models"  # the official tool's JSON leaves it out
+_UNPRINTED_SECTION: Final = "models"  # Docker Compose's JSON leaves it out
 
 
 def json_view(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a config as the official tool prints it in JSON.
+    """Return a config as Docker Compose prints it in JSON.
 
     Extensions are shown at the top only, but for dray's own.
     """
@@ -391,7 +391,7 @@ def json_view(config: Mapping[str, Any]) -> dict[str, Any]:
 
 def _without_extensions(value: Any, path: tuple[str, ...]) -> Any:
     if isinstance(value, Mapping):
-        is_chosen = _has_chosen_keys(path)
+        is_chosen = _has_user_keys(path)
         return {
             key: _without_extensions(inner, (*path, key))
             for key, inner in value.items()
@@ -402,8 +402,8 @@ def _without_extensions(value: Any, path: tuple[str, ...]) -> Any:
     return value
 
 
-def _has_chosen_keys(path: tuple[str, ...]) -> bool:
-    """Return whether the file chooses the keys of the mapping at a path."""
+def _has_user_keys(path: tuple[str, ...]) -> bool:
+    """Return whether the mapping at a path has user-defined keys."""
     kind: Kind | None = COMPOSE
     for key in path:
         if kind is None:
@@ -414,14 +414,14 @@ def _has_chosen_keys(path: tuple[str, ...]) -> bool:
 
 
 def yaml_view(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a config as the official tool prints it in YAML: what is not set is left out."""
-    result: dict[str, Any] = _trimmed(config, ())
+    """Return a config as Docker Compose prints it in YAML: what is not set is left out."""
+    result: dict[str, Any] = _omit_unset(config, ())
     return result
 
 
-def _trimmed(value: Any, path: tuple[str, ...]) -> Any:
-    if isinstance(value, Mapping) and _has_chosen_keys(path):
-        return {key: _trimmed(inner, (*path, key)) for key, inner in value.items()}
+def _omit_unset(value: Any, path: tuple[str, ...]) -> Any:
+    if isinstance(value, Mapping) and _has_user_keys(path):
+        return {key: _omit_unset(inner, (*path, key)) for key, inner in value.items()}
     if isinstance(value, Mapping):
         result = {}
         for key, inner in value.items():
@@ -432,8 +432,8 @@ def _trimmed(value: Any, path: tuple[str, ...]) -> Any:
             if key == "exec" and inner == {"command": None}:
                 continue
             name = key.lower() if key in ("Path", "Rate", "Weight") else key
-            result[name] = _trimmed(inner, (*path, key))
+            result[name] = _omit_unset(inner, (*path, key))
         return result
     if isinstance(value, list):
-        return [_trimmed(inner, (*path, "")) for inner in value]
+        return [_omit_unset(inner, (*path, "")) for inner in value]
     return value

@@ -1,4 +1,4 @@
-"""Parses short ports, volumes and devices, and commands that are one text."""
+"""Parses the Compose short syntax of ports, volumes and devices, and splits command strings."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ _DRIVE = re.compile(r"[a-zA-Z]:")
 
 
 class BadShort(Exception):
-    """A short syntax that cannot be read; the text says why."""
+    """Invalid short syntax; the message says why."""
 
 
 def is_address(text: str) -> bool:
-    """Return whether a text is an IPv4 or IPv6 address."""
+    """Return whether a string is an IPv4 or IPv6 address."""
     try:
         ipaddress.ip_address(text)
     except ValueError:
@@ -38,7 +38,7 @@ def is_address(text: str) -> bool:
     return "%" not in text
 
 
-def _range(text: str, what: str, spec: str) -> tuple[int, int]:
+def _parse_port_range(text: str, what: str, spec: str) -> tuple[int, int]:
     match = _PORT_RANGE.fullmatch(text)
     if match is None:
         raise BadShort(f"{spec!r} has no valid {what} port: {text!r}")
@@ -65,12 +65,12 @@ def parse_ports(spec: str) -> list[dict[str, Any]]:
     if protocol not in _PROTOCOLS:
         raise BadShort(f"{spec!r} has the protocol {protocol!r}; valid are tcp, udp and sctp")
     address = _bare_address(address, spec)
-    first, last = _range(target_text, "container", spec)
+    first, last = _parse_port_range(target_text, "container", spec)
     if not first:
         raise BadShort(f"{spec!r} has no valid container port: 0")
     published_first = published_last = 0
     if published_text:
-        published_first, published_last = _range(published_text, "published", spec)
+        published_first, published_last = _parse_port_range(published_text, "published", spec)
         if last != first and last - first != published_last - published_first:
             raise BadShort(f"{spec!r} has ranges of different lengths")
     ports = []
@@ -108,7 +108,7 @@ def parse_volume(spec: str) -> dict[str, Any]:
         raise BadShort("is an empty volume")
     if len(spec) <= 2:
         return {"type": "volume", "target": spec}
-    sections = _sections(spec)
+    sections = _split_at_colons(spec)
     if not all(sections):
         raise BadShort(f"{spec!r} has an empty section between colons")
     if len(sections) > 3:
@@ -139,7 +139,7 @@ def parse_volume(spec: str) -> dict[str, Any]:
     return mount | ({"bind": bind} if bind else {})
 
 
-def _sections(spec: str) -> list[str]:
+def _split_at_colons(spec: str) -> list[str]:
     """Split at colons, but not inside `${…}` nor behind a drive letter."""
     sections = [""]
     depth = 0
@@ -181,14 +181,14 @@ def parse_device(spec: str) -> dict[str, Any]:
 
 
 def seccomp_file(option: str) -> str | None:
-    """Return the file that an entry of `security_opt` has a seccomp profile in, or None."""
+    """Return the seccomp profile file that a `security_opt` entry names, or None."""
     name, separator, value = option.partition("=" if "=" in option else ":")
     is_file = name == "seccomp" and separator and value not in ("", "unconfined", "builtin")
     return value if is_file and not value.lstrip().startswith("{") else None
 
 
 def split_command(line: str) -> list[str]:
-    """Return the words of a command written as one text, as the official tool splits it.
+    """Split a command string into arguments, as Docker Compose does.
 
     Quotes and backslashes work as in a shell; what stands behind an unquoted `;`, `&`, `|`, `<` or
     `>` is no part of the command.
@@ -225,17 +225,17 @@ def split_command(line: str) -> list[str]:
                 has_word = False
             break
         elif character == "(" and not (word and word[-1] == "$"):
-            raise BadShort(f"{_shown(line)!r} has an unquoted parenthesis")
+            raise BadShort(f"{_truncate(line)!r} has an unquoted parenthesis")
         else:
             inside = {"`": "`", "(": ")", ")": ")"}.get(character, "")
             word.append(character)
             has_word = True
     if inside or is_escaped:
         raise BadShort(
-            f"{_shown(line)!r} has an unclosed quote or bracket, or ends with a backslash"
+            f"{_truncate(line)!r} has an unclosed quote or bracket, or ends with a backslash"
         )
     return [*words, "".join(word)] if has_word else words
 
 
-def _shown(text: str) -> str:
+def _truncate(text: str) -> str:
     return text if len(text) <= 60 else text[:60] + "…"

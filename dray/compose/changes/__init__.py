@@ -1,1 +1,1 @@
-"""What differs between two projects, and what a change of each field does to running tasks."""
+"""Compares two versions of a project, and defines which changes replace running tasks."""

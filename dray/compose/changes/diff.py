@@ -1,7 +1,7 @@
-"""Compares two projects: which services change, and why.
+"""Compares two project specs: which services change, and which Compose keys caused it.
 
-Compares two `ProjectSpec`s. What a change does to running tasks is said by `effects`, field by
-field. Reasons are named in Compose's words: `services.web.image`.
+`effects` defines what a change of each field does to running tasks. Changes are named by their
+Compose path: `services.web.image`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from dray.units import format_bytes, format_cpus, format_duration
 __all__ = ["Change", "Effect", "ProjectDiff", "ServiceDiff", "diff_projects", "in_words"]
 
 _SHOWN_LENGTH_MAX: Final = 60  # characters of a value in a change
-_SAME_SHOWN: Final = 20  # characters before the first difference of long values
+_CONTEXT_LENGTH: Final = 20  # characters before the first difference of long values
 
 
 class Effect(enum.Enum):
@@ -46,11 +46,11 @@ class Effect(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One thing that differs.
+    """One changed Compose key.
 
     Attributes:
         path: Which key, in Compose's words: "services.web.deploy.replicas".
-        before: Its value before, for people; empty: nothing was said. Never a secret.
+        before: Its value before, for display; empty: nothing was said. Never a secret.
         after: Its value after.
     """
 
@@ -65,7 +65,7 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class ServiceDiff:
-    """What happens to one service, and the changes that are why, those that replace first."""
+    """The effect on one service, and its changes, those that replace tasks first."""
 
     service: str
     effect: Effect
@@ -91,12 +91,12 @@ class ProjectDiff:
 
 
 # Model fields whose Compose key is another one: by path within a service, longest first.
-_ITEM_WORDS: Final = {
+_ITEM_COMPOSE_KEYS: Final = {
     "gateway_priority": "gw_priority",
     "kind": "type",
     "published_end": "published",
 }
-_WORDS: Final = {
+_COMPOSE_PATHS: Final = {
     "task.container.image.reference": "image",
     "task.container.image": "",
     "task.container.security.pid_mode": "pid",
@@ -168,12 +168,12 @@ _WORDS: Final = {
 def diff_projects(before: ProjectSpec | None, after: ProjectSpec) -> ProjectDiff:
     """Return what changes from one project to another; None: there is none yet.
 
-    A service is replaced, too, when that is what the change of a network, volume, config or secret
-    means for those who use it: containers mount what was there when they started.
+    A service is also replaced when a network, volume, config or secret that it uses changes in a
+    way that requires it: containers keep what they mounted at start.
     """
     known = {service.name: service for service in before.services} if before else {}
     wanted = {service.name: service for service in after.services}
-    by_entry = _by_entry(before, after) if before is not None else {}
+    by_entry = _changes_by_entry(before, after) if before is not None else {}
     services: list[ServiceDiff] = []
     for name in sorted({*known, *wanted}):
         old, new = known.get(name), wanted.get(name)
@@ -182,9 +182,9 @@ def diff_projects(before: ProjectSpec | None, after: ProjectSpec) -> ProjectDiff
         elif new is None:
             services.append(ServiceDiff(name, Effect.REMOVED))
         else:
-            found = _service_diff(old, new, _used_changes(by_entry, new))
-            services += [found] if found is not None else []
-    changes = _own_changes(before, after) if before is not None else []
+            diff = _service_diff(old, new, _used_changes(by_entry, new))
+            services += [diff] if diff is not None else []
+    changes = _project_changes(before, after) if before is not None else []
     changes += [change for listed in by_entry.values() for _, change in listed]
     return ProjectDiff(tuple(services), tuple(changes))
 
@@ -215,7 +215,7 @@ def _pin_change(old: ServiceSpec, new: ServiceSpec) -> Change | None:
 
 
 def _replaces(field: str) -> bool:
-    """Return whether a change of a field ends the tasks that it is about."""
+    """Return whether a change of a field replaces the tasks that it affects."""
     return row_of(field).consequence in (Consequence.NEW_TASK, Consequence.REFUSED)
 
 
@@ -234,7 +234,7 @@ def _used_changes(
     container = service.task.container
     volumes = {m.source for m in container.mounts if m.kind is MountKind.VOLUME}
     used = [
-        *(f"networks.{each.network}" for each in service.task.networks),
+        *(f"networks.{attachment.network}" for attachment in service.task.networks),
         *(f"configs.{name}" for name in sorted(_sources(container.configs))),
         *(f"secrets.{name}" for name in sorted(_sources(container.secrets))),
         *(f"volumes.{name}" for name in sorted(volumes)),
@@ -248,27 +248,29 @@ def _sources(files: tuple[FileMount, ...]) -> set[str]:
     return {file.source for file in files}
 
 
-def _own_changes(before: ProjectSpec, after: ProjectSpec) -> list[Change]:
+def _project_changes(before: ProjectSpec, after: ProjectSpec) -> list[Change]:
     """Return the changes of what `x-dray` says of the project."""
     return [
-        Change(f"x-dray.{name}", _shown(old), _shown(new))
+        Change(f"x-dray.{name}", _format_value(old), _format_value(new))
         for name in ("policy", "gang", "labels")
         if (old := getattr(before, name)) != (new := getattr(after, name))
     ]
 
 
-def _by_entry(before: ProjectSpec, after: ProjectSpec) -> dict[str, list[tuple[str, Change]]]:
+def _changes_by_entry(
+    before: ProjectSpec, after: ProjectSpec
+) -> dict[str, list[tuple[str, Change]]]:
     """Return the changes of networks, volumes, configs and secrets, by section and key.
 
     Each with the path of the model's field.
     """
-    found: dict[str, list[tuple[str, Change]]] = {}
+    result: dict[str, list[tuple[str, Change]]] = {}
     for section in ("networks", "volumes", "configs", "secrets"):
         for key, field, change in _entry_changes(
             section, getattr(before, section), getattr(after, section)
         ):
-            found.setdefault(f"{section}.{key}", []).append((f"{section}.{field}", change))
-    return found
+            result.setdefault(f"{section}.{key}", []).append((f"{section}.{field}", change))
+    return result
 
 
 def _entry_changes(
@@ -285,22 +287,22 @@ def _entry_changes(
             yield key, "key", Change(path, "", "there")
         else:
             for field, change in _changes(old[key], new[key], "", str):
-                told = dataclasses.replace(change, path=f"{path}.{change.path}")
-                yield key, field, _hidden(told) if change.path == "content" else told
+                located = dataclasses.replace(change, path=f"{path}.{change.path}")
+                yield key, field, _hide_content(located) if change.path == "content" else located
 
 
-def _hidden(change: Change) -> Change:
-    """Return a change of content without it: it may be a secret."""
+def _hide_content(change: Change) -> Change:
+    """Return a change with its content hidden: it may be a secret."""
     return dataclasses.replace(change, before="old content", after="new content")
 
 
 def in_words(field: str) -> str:
-    """Return Compose's path for a field of a service: the longest known beginning is replaced."""
+    """Translate a service's model field path to its Compose path, by longest known prefix."""
     steps = field.split(".")
     for length in range(len(steps), 0, -1):
-        word = _WORDS.get(".".join(steps[:length]))
+        word = _COMPOSE_PATHS.get(".".join(steps[:length]))
         if word is not None:
-            return ".".join(each for each in (word, *steps[length:]) if each)
+            return ".".join(part for part in (word, *steps[length:]) if part)
     return field
 
 
@@ -313,19 +315,21 @@ def _changes(
         old: The value before.
         new: The value after.
         field: Where they are in the model.
-        words: Returns how a file says a field.
+        words: Translates a model field path to a Compose path.
     """
     if old == new:
         return
     if dataclasses.is_dataclass(old) and type(old) is type(new):
-        for each in dataclasses.fields(old):
-            below = f"{field}.{each.name}".lstrip(".")
-            yield from _changes(getattr(old, each.name), getattr(new, each.name), below, words)
+        for model_field in dataclasses.fields(old):
+            below = f"{field}.{model_field.name}".lstrip(".")
+            yield from _changes(
+                getattr(old, model_field.name), getattr(new, model_field.name), below, words
+            )
         return
     path = words(field)
-    pairs_old, pairs_new = _pairs(old), _pairs(new)
+    pairs_old, pairs_new = _index_by_name(old), _index_by_name(new)
     if pairs_old is None or pairs_new is None:
-        yield field, _change(path, _shown_field(field, old), _shown_field(field, new))
+        yield field, _change(path, _format_field(field, old), _format_field(field, new))
         return
     if pairs_old == pairs_new:
         yield field, _change(path, " ".join(pairs_old), f"{' '.join(pairs_new)} (another order)")
@@ -341,48 +345,48 @@ def _item_changes(old: Any, new: Any, path: str) -> Iterator[tuple[str, Change]]
         return
     is_pair = isinstance(old, EnvVar) and isinstance(new, EnvVar)
     if is_pair or not dataclasses.is_dataclass(old) or type(old) is not type(new):
-        yield "", _change(path, _shown(old), _shown(new))
+        yield "", _change(path, _format_value(old), _format_value(new))
         return
     for name, change in _changes(old, new, ""):
-        word = _ITEM_WORDS.get(name, change.path)
+        word = _ITEM_COMPOSE_KEYS.get(name, change.path)
         yield name, dataclasses.replace(change, path=f"{path}.{word}")
 
 
-def _pairs(value: Any) -> dict[str, Any] | None:
-    """Return entries by name, of maps of text and lists of named values; None: it is neither."""
+def _index_by_name(value: Any) -> dict[str, Any] | None:
+    """Index a string map or a list of named values by name; None if it is neither."""
     if not isinstance(value, tuple):
         return None
-    found: dict[str, Any] = {}
+    result: dict[str, Any] = {}
     for item in value:
         name = next(
             (
-                str(getattr(item, each))
-                for each in ("network", "service", "target", "name", "kind")
-                if hasattr(item, each)
+                str(getattr(item, attribute))
+                for attribute in ("network", "service", "target", "name", "kind")
+                if hasattr(item, attribute)
             ),
             None,
         )
         if name is None and isinstance(item, tuple) and len(item) == 2:
             name, item = item
-        if name is None or name in found:
+        if name is None or name in result:
             return None
-        found[str(name)] = item
-    return found
+        result[str(name)] = item
+    return result
 
 
-def _shown_field(field: str, value: Any) -> str:
-    """Return a quantity in the unit that Compose has for it, by the end of the field's name."""
+def _format_field(field: str, value: Any) -> str:
+    """Format a value in Compose's units, chosen by the suffix of the field's name."""
     if isinstance(value, bool) or not isinstance(value, int | float) or value < 0:
-        return _shown(value)
+        return _format_value(value)
     if field.endswith("cpu_millis"):
         return format_cpus(int(value))
     if field.endswith("_bytes"):
         return format_bytes(int(value))
-    return format_duration(value) if field.endswith("_s") else _shown(value)
+    return format_duration(value) if field.endswith("_s") else _format_value(value)
 
 
-def _shown(value: Any) -> str:
-    """Return a value for people."""
+def _format_value(value: Any) -> str:
+    """Format a value for display."""
     match value:
         case EnvVar():
             return "" if value.value is None else value.value
@@ -395,10 +399,10 @@ def _shown(value: Any) -> str:
         case bool():
             return "true" if value else "false"
         case tuple():
-            text = " ".join(_shown(item) for item in value)
+            text = " ".join(_format_value(item) for item in value)
         case _ if dataclasses.is_dataclass(value):
-            fields = (getattr(value, each.name) for each in dataclasses.fields(value))
-            text = " ".join(shown for field in fields if (shown := _shown(field)))
+            fields = (getattr(value, model_field.name) for model_field in dataclasses.fields(value))
+            text = " ".join(shown for field in fields if (shown := _format_value(field)))
         case _:
             text = str(value)
     return text
@@ -409,21 +413,21 @@ def _port_text(port: PublishedPort) -> str:
     published = str(port.published or "")
     if port.published_end:
         published += f"-{port.published_end}"
-    protocol = "" if port.protocol is PortProtocol.TCP else f"/{_shown(port.protocol)}"
+    protocol = "" if port.protocol is PortProtocol.TCP else f"/{_format_value(port.protocol)}"
     mode = "" if port.mode is PublishMode.INGRESS else ", mode: host"
     steps = (port.host_ip, published, str(port.target))
     return ":".join(step for step in steps if step) + protocol + mode
 
 
 def _change(path: str, before: str, after: str) -> Change:
-    """Return a change whose texts are short and show where they begin to differ."""
+    """Return a change whose values are truncated around their first difference."""
     pairs = zip(before, after, strict=False)
     same = sum(1 for _ in itertools.takewhile(lambda pair: pair[0] == pair[1], pairs))
     is_long = max(len(before), len(after)) > _SHOWN_LENGTH_MAX
-    start = same - _SAME_SHOWN if is_long and same > _SHOWN_LENGTH_MAX // 2 else 0
-    return Change(path, _cut(before, start), _cut(after, start))
+    start = same - _CONTEXT_LENGTH if is_long and same > _SHOWN_LENGTH_MAX // 2 else 0
+    return Change(path, _truncate(before, start), _truncate(after, start))
 
 
-def _cut(text: str, start: int) -> str:
+def _truncate(text: str, start: int) -> str:
     text = f"…{text[start:]}" if start else text
     return text if len(text) <= _SHOWN_LENGTH_MAX else text[: _SHOWN_LENGTH_MAX - 1] + "…"

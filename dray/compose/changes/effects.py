@@ -1,9 +1,9 @@
-"""The table of what a change of each field of the model does to running tasks.
+"""Lists, for each spec field, whether changing it replaces running tasks or applies in place.
 
-One row a field, by its path in the model below a section of the project. The row of the longest
-known beginning counts, so that `services.task` speaks for everything that makes a task: of two
-revisions whose `task` (but for its restart rule) or `ports` differ no task is kept. `diff` acts on
-these rows, docs/reference/compose.md lists those that replace no task, and a test tries each.
+Rows are keyed by model path below a section of the project, and the longest matching prefix wins.
+So `services.task` covers the whole task template: no task is kept between two revisions whose
+`task` (except its restart policy) or `ports` differ. `diff` uses these rows,
+docs/reference/compose.md lists those that replace no task, and a test exercises each.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ __all__ = ["ROWS", "Consequence", "Row", "row_of"]
 
 
 class Consequence(enum.Enum):
-    """What becomes of the tasks that run when a value changes."""
+    """What happens to running tasks when a value changes."""
 
     NOTHING = "nothing"
-    """They go on as they are; the new value counts for what comes after."""
+    """They keep running unchanged; the new value applies later."""
     IN_PLACE = "in place"
-    """They go on, and the new value holds for them at once."""
+    """They keep running, and the new value applies to them at once."""
     NEW_TASK = "new task"
     """They are replaced, as `deploy.update_config` says."""
     REFUSED = "refused"
@@ -30,21 +30,21 @@ class Consequence(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """What a change does, and what else there is to say; empty: nothing."""
+    """The consequence of a change, with an optional remark for the manual."""
 
     consequence: Consequence
     remark: str = ""
 
 
-_LATER: Final = Row(Consequence.NOTHING, "applies to new tasks")
+_NEW_TASKS_ONLY: Final = Row(Consequence.NOTHING, "applies to new tasks")
 _NEXT_START: Final = Row(Consequence.NOTHING, "applies at the next start")
 _NEXT_UPDATE: Final = Row(Consequence.NOTHING, "applies to this update already")
 _NO_EFFECT: Final = Row(Consequence.NOTHING, "has no effect here")
-_KEPT: Final = Row(Consequence.IN_PLACE, "stored and shown")
+_METADATA_ONLY: Final = Row(Consequence.IN_PLACE, "stored and shown")
 _REPLACED: Final = Row(Consequence.NEW_TASK)
 _MOVED: Final = Row(Consequence.IN_PLACE, "only tasks whose node no longer fits are moved")
-_OTHER: Final = Row(Consequence.NEW_TASK, "another name means another one")
-_MADE_ANEW: Final = Row(
+_RENAMED: Final = Row(Consequence.NEW_TASK, "another name means another one")
+_CREATION_ONLY: Final = Row(
     Consequence.REFUSED,
     "when the volume is created; for tmpfs, NFS, CIFS and bound folders, which keep "
     "their data elsewhere or have none, a new volume is created and its tasks are "
@@ -53,9 +53,9 @@ _MADE_ANEW: Final = Row(
 
 ROWS: Final[dict[str, Row]] = {
     "name": Row(Consequence.NOTHING, "another name means another project; the first one stays"),
-    "policy": _LATER,
-    "gang": _LATER,
-    "labels": _KEPT,
+    "policy": _NEW_TASKS_ONLY,
+    "gang": _NEW_TASKS_ONLY,
+    "labels": _METADATA_ONLY,
     "services.name": Row(Consequence.NEW_TASK, "another name means another service"),
     "services.task": _REPLACED,
     "services.task.restart": Row(
@@ -71,7 +71,7 @@ ROWS: Final[dict[str, Row]] = {
         Consequence.IN_PLACE, "running tasks of a job are not stopped"
     ),
     "services.placement.constraints": _MOVED,
-    "services.placement.spread_over": _LATER,
+    "services.placement.spread_over": _NEW_TASKS_ONLY,
     "services.placement.replicas_per_node_max": _REPLACED,
     "services.placement.platforms": _MOVED,
     "services.update": _NEXT_UPDATE,
@@ -80,19 +80,19 @@ ROWS: Final[dict[str, Row]] = {
     "services.ports": _REPLACED,
     "services.ports.takes_over": Row(Consequence.IN_PLACE, "nodes open or close the port"),
     "services.depends_on": _NEXT_START,
-    "services.labels": _KEPT,
+    "services.labels": _METADATA_ONLY,
     "services.dray.singleton": _REPLACED,
-    "services.dray.priority": _LATER,
-    "services.dray.preempt": _LATER,
-    "services.dray.policy": _LATER,
-    "services.dray.affinities": _LATER,
+    "services.dray.priority": _NEW_TASKS_ONLY,
+    "services.dray.preempt": _NEW_TASKS_ONLY,
+    "services.dray.policy": _NEW_TASKS_ONLY,
+    "services.dray.affinities": _NEW_TASKS_ONLY,
     "services.dray.tolerations": _MOVED,
     "services.dray.volume_loss": Row(Consequence.IN_PLACE, "also for data that is already lost"),
     "services.dray.session_affinity": Row(Consequence.IN_PLACE, "open connections stay"),
-    "services.dray.schedule": _LATER,
-    "services.dray.schedule_timezone": _LATER,
-    "services.dray.overlap": _LATER,
-    "services.dray.missed": _LATER,
+    "services.dray.schedule": _NEW_TASKS_ONLY,
+    "services.dray.schedule_timezone": _NEW_TASKS_ONLY,
+    "services.dray.overlap": _NEW_TASKS_ONLY,
+    "services.dray.missed": _NEW_TASKS_ONLY,
     "services.dray.unavailable_max": Row(Consequence.IN_PLACE, "also for a drain that has begun"),
     "services.dray.failover_delay_s": Row(Consequence.IN_PLACE, "also for nodes that are down"),
     "services.dray.rebalance": Row(Consequence.IN_PLACE, "moves that have begun are finished"),
@@ -100,8 +100,8 @@ ROWS: Final[dict[str, Row]] = {
     "services.dray.autoscale": Row(Consequence.IN_PLACE, "tasks are added or stopped"),
     "services.dray.canary": _NEXT_UPDATE,
     "services.dray.ingress": Row(Consequence.IN_PLACE, "proxies follow within a second"),
-    "networks.key": _OTHER,
-    "networks.name": _OTHER,
+    "networks.key": _RENAMED,
+    "networks.name": _RENAMED,
     "networks.external": _REPLACED,
     "networks.internal": _REPLACED,
     "networks.attachable": _NO_EFFECT,
@@ -111,27 +111,27 @@ ROWS: Final[dict[str, Row]] = {
     "networks.ipam_pools": Row(Consequence.NOTHING, "only says which addresses a file may use"),
     "networks.enable_ipv4": _NO_EFFECT,
     "networks.enable_ipv6": _NO_EFFECT,
-    "networks.labels": _KEPT,
+    "networks.labels": _METADATA_ONLY,
     "volumes.key": Row(Consequence.NEW_TASK, "another volume; the first one keeps its data"),
     "volumes.name": Row(
         Consequence.NEW_TASK,
         "another volume, with its existing data if there is one; the first one keeps its data",
     ),
     "volumes.external": _REPLACED,
-    "volumes.driver": _MADE_ANEW,
-    "volumes.driver_opts": _MADE_ANEW,
-    "volumes.labels": _MADE_ANEW,
-    "configs.key": _OTHER,
-    "configs.name": _OTHER,
+    "volumes.driver": _CREATION_ONLY,
+    "volumes.driver_opts": _CREATION_ONLY,
+    "volumes.labels": _CREATION_ONLY,
+    "configs.key": _RENAMED,
+    "configs.name": _RENAMED,
     "configs.external": _REPLACED,
     "configs.content": _REPLACED,
-    "configs.labels": _KEPT,
+    "configs.labels": _METADATA_ONLY,
     "configs.template_driver": _REPLACED,
-    "secrets.key": _OTHER,
-    "secrets.name": _OTHER,
+    "secrets.key": _RENAMED,
+    "secrets.name": _RENAMED,
     "secrets.external": _REPLACED,
     "secrets.content": _REPLACED,
-    "secrets.labels": _KEPT,
+    "secrets.labels": _METADATA_ONLY,
     "secrets.driver": _REPLACED,
     "secrets.driver_opts": _REPLACED,
     "secrets.template_driver": _REPLACED,
@@ -142,7 +142,7 @@ def row_of(path: str) -> Row:
     """Return the row of a field: `services.task.container.hostname`.
 
     Raises:
-        KeyError: No row speaks for it.
+        KeyError: No row covers it.
     """
     known = path
     while known not in ROWS:

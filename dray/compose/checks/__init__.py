@@ -1,1 +1,1 @@
-"""Which projects are refused, by the loader and by the scheduler alike."""
+"""Project validation, shared by the Compose loader and the scheduler."""

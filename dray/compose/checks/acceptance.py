@@ -1,9 +1,9 @@
-"""The rules by which the loader and the users' API refuse a project.
+"""Validates a project spec: rejects unsupported features and contradictory settings.
 
-They look at a `ProjectSpec`, whoever made it: the loader, which adds file and line, or another
-program. First what dray cannot carry out (yet), by the loader's own table of treatments, and what
-no engine would run; then services that contradict themselves or each other: two on one port, one
-name for several containers, an address outside its network.
+Both the loader, which adds file and line, and the API use these rules. They first check for
+features that dray does not support, by the loader's table of keys, and settings that no engine
+accepts. Then they check for conflicts, such as two services on one port, one name for several
+containers, or an address outside its network.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ Config: TypeAlias = dict[str, object]
 
 _VOLUME_NAME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
 _WEB_ADDRESS: Final = re.compile(r"https?://[^\s/@?#]+(/[^\s?#]*)?")
-_NAME_SUBNET: Final = "write `ipam: {{config: [{{subnet: 10.5.0.0/24}}]}}` under networks.{0}"
+_SUBNET_HINT: Final = "write `ipam: {{config: [{{subnet: 10.5.0.0/24}}]}}` under networks.{0}"
 
 
 class Refusal(NamedTuple):
@@ -58,7 +58,7 @@ class Refusal(NamedTuple):
         path: What is refused, by Compose's keys; numbers are items of the model's lists.
         message: What is wrong with it.
         hint: What to do; empty: the message says it.
-        is_mistake: The file is wrong; else it asks for what cannot be carried out.
+        is_mistake: The file is invalid; otherwise it is valid but unsupported.
     """
 
     path: tuple[str | int, ...]
@@ -71,13 +71,13 @@ class Refusal(NamedTuple):
 
 
 def not_carried_out(project: ProjectSpec) -> Iterator[Refusal]:
-    """Yield what a project asks for that no part of this version carries out, and no engine.
+    """Yield the settings of a project that this version of dray or Docker does not support.
 
     The loader finds the same in the file itself; this is for projects that come without one.
     """
-    for found in findings(_wishes(project)):
-        if found.is_refused:
-            yield Refusal(found.path, found.message, found.hint)
+    for finding in findings(_as_compose_keys(project)):
+        if finding.is_refused:
+            yield Refusal(finding.path, finding.message, finding.hint)
     for service in project.services:
         if service.task.container.security.use_api_socket:
             yield Refusal(
@@ -89,36 +89,37 @@ def not_carried_out(project: ProjectSpec) -> Iterator[Refusal]:
             yield Refusal(("services", service.name, *path), message, hint)
 
 
-def _wishes(project: ProjectSpec) -> Config:
-    """Return the keys of a project that some version may refuse, as a file would have them."""
+def _as_compose_keys(project: ProjectSpec) -> Config:
+    """Return a project's possibly unsupported settings, as Compose keys."""
     return {
         "name": project.name,
-        "services": {service.name: _wishes_of(service) for service in project.services},
+        "services": {service.name: _service_compose_keys(service) for service in project.services},
         "networks": {
-            each.key: _given(driver=each.driver, driver_opts=dict(each.driver_opts))
-            for each in project.networks
+            network.key: _drop_empty(driver=network.driver, driver_opts=dict(network.driver_opts))
+            for network in project.networks
         },
         "configs": {
-            each.key: _given(template_driver=each.template_driver) for each in project.configs
+            config.key: _drop_empty(template_driver=config.template_driver)
+            for config in project.configs
         },
         "secrets": {
-            each.key: _given(
-                template_driver=each.template_driver,
-                driver=each.driver,
-                driver_opts=dict(each.driver_opts),
+            secret.key: _drop_empty(
+                template_driver=secret.template_driver,
+                driver=secret.driver,
+                driver_opts=dict(secret.driver_opts),
             )
-            for each in project.secrets
+            for secret in project.secrets
         },
     }
 
 
-def _wishes_of(service: ServiceSpec) -> Config:
+def _service_compose_keys(service: ServiceSpec) -> Config:
     task, container, dray = service.task, service.task.container, service.dray
     security = container.security
-    mounts = [{"type": "cluster"} for each in container.mounts if each.kind is MountKind.CLUSTER]
+    mounts = [{"type": "cluster"} for mount in container.mounts if mount.kind is MountKind.CLUSTER]
     scaled = None if dray.autoscale is None else {"min": dray.autoscale.replicas_min}
     is_foreign = task.network_mode is NetworkMode.CONTAINER
-    return _given(
+    return _drop_empty(
         network_mode=f"container:{task.network_mode_target}" if is_foreign else None,
         pid=security.pid_mode,
         ipc=security.ipc_mode,
@@ -126,12 +127,12 @@ def _wishes_of(service: ServiceSpec) -> Config:
         isolation=container.isolation,
         credential_spec=security.credential_spec and {"config": "named"},
         volumes=mounts,
-        **{KEY: _given(singleton=dray.singleton, schedule=dray.schedule, autoscale=scaled)},
+        **{KEY: _drop_empty(singleton=dray.singleton, schedule=dray.schedule, autoscale=scaled)},
     )
 
 
-def _given(**values: object) -> Config:
-    """Return the keys that say something."""
+def _drop_empty(**values: object) -> Config:
+    """Drop empty values."""
     return {key: value for key, value in values.items() if value not in (None, "", [], {})}
 
 
@@ -145,34 +146,34 @@ def contradictions(project: ProjectSpec, names: Collection[str] | None) -> Itera
         project: The project.
         names: Services that another one may name; None: any.
     """
-    yield from _names(project)
-    yield from _volume_names(project)
+    yield from _check_names(project)
+    yield from _check_volume_names(project)
     for path, (message, hint) in placeholder_mistakes(project):
         yield Refusal(path, message, hint)
-    yield from _published(project)
-    yield from _routes(project)
-    yield from _addresses(project)
+    yield from _check_published_ports(project)
+    yield from _check_routes(project)
+    yield from _check_addresses(project)
     local = {volume.key for volume in project.volumes if is_on_one_node(volume)}
     known = dict.fromkeys(names or ())
     for service in project.services:
-        yield from _copies(service)
-        yield from _scaling(service)
+        yield from _check_single_instance(service)
+        yield from _check_autoscale(service)
         for keys, message, hint in canary_problems(service):
             yield Refusal(("services", service.name, KEY, *keys), message, hint, is_mistake=True)
-        yield from _beside_data(service, local)
-        yield from _stack(service)
+        yield from _check_volume_capacity(service, local)
+        yield from _check_network_mode(service)
         if names is not None:
-            yield from _affinities(service, known)
+            yield from _check_affinities(service, known)
 
 
-def _several(service: ServiceSpec) -> str:
-    """Return how many tasks may run at once, when that is more than one."""
+def _describe_multiple(service: ServiceSpec) -> str:
+    """Describe a service's task count if it may exceed one, otherwise return ""."""
     if service.mode.kind in GLOBAL_KINDS:
         return "one task a node"
     return f"{service.replicas_most} replicas" if service.replicas_most > 1 else ""
 
 
-def _volume_names(project: ProjectSpec) -> Iterator[Refusal]:
+def _check_volume_names(project: ProjectSpec) -> Iterator[Refusal]:
     """Yield names that Docker's own volume driver refuses; those of others have other rules."""
     for volume in project.volumes:
         if volume.external or volume.driver not in ("", "local") or has_placeholders(volume.name):
@@ -183,7 +184,7 @@ def _volume_names(project: ProjectSpec) -> Iterator[Refusal]:
             yield Refusal(("volumes", volume.key, "name"), message, hint)
 
 
-def _names(project: ProjectSpec) -> Iterator[Refusal]:
+def _check_names(project: ProjectSpec) -> Iterator[Refusal]:
     labels: dict[str, str] = {}
     containers: dict[str, str] = {}
     for service in project.services:
@@ -197,7 +198,7 @@ def _names(project: ProjectSpec) -> Iterator[Refusal]:
             yield Refusal((*path, "container_name"), f"{name!r} is also that of {other}")
 
 
-def _published(project: ProjectSpec) -> Iterator[Refusal]:
+def _check_published_ports(project: ProjectSpec) -> Iterator[Refusal]:
     # By port, protocol and who is in the way: with `mode: host` on both, two services run on
     # different nodes, so such a port meets only those of its own service and of ingress mode.
     taken: defaultdict[tuple[int, str, str | PublishMode | None], Listeners[str]]
@@ -205,7 +206,7 @@ def _published(project: ProjectSpec) -> Iterator[Refusal]:
     for service in project.services:
         for index, port in enumerate(service.ports):
             path = ("services", service.name, "ports", index)
-            yield from _port(path, port, service)
+            yield from _check_port(path, port, service)
             if not port.published or port.published_end:
                 continue
             key = (port.published, port.protocol.name.lower())
@@ -220,7 +221,7 @@ def _published(project: ProjectSpec) -> Iterator[Refusal]:
                 taken[*key, group].add(port.listens_on, service.name)
 
 
-def _port(
+def _check_port(
     path: tuple[str | int, ...], port: PublishedPort, service: ServiceSpec
 ) -> Iterator[Refusal]:
     if service.task.network_mode is not NetworkMode.CLUSTER:
@@ -232,11 +233,11 @@ def _port(
         yield Refusal(path, message, "write mode: host")
 
 
-def _routes(project: ProjectSpec) -> Iterator[Refusal]:
-    """Yield routes that clash, lead nowhere, or name a certificate that is not there."""
-    for name, index, message in clashes((each.name, each) for each in project.services):
+def _check_routes(project: ProjectSpec) -> Iterator[Refusal]:
+    """Yield routes that conflict, are unreachable, or name a missing certificate."""
+    for name, index, message in clashes((service.name, service) for service in project.services):
         yield Refusal(("services", name, KEY, "ingress", index), message, "use another host name")
-    secrets = dict.fromkeys(each.key for each in project.secrets if not each.external)
+    secrets = dict.fromkeys(secret.key for secret in project.secrets if not secret.external)
     for service in project.services:
         for index, route in enumerate(service.dray.ingress):
             path = ("services", service.name, KEY, "ingress", index)
@@ -251,14 +252,14 @@ def _routes(project: ProjectSpec) -> Iterator[Refusal]:
                 yield Refusal(path, message, hint or "name its file under `secrets:`")
 
 
-def _addresses(project: ProjectSpec) -> Iterator[Refusal]:
+def _check_addresses(project: ProjectSpec) -> Iterator[Refusal]:
     pools = {
         network.key: [
             (pool.subnet, pool.gateway) for pool in network.ipam_pools if _is_subnet(pool.subnet)
         ]
         for network in project.networks
     }
-    # The subnets of an external network are said elsewhere.
+    # The subnets of an external network are defined elsewhere.
     pools |= {network.key: [("0.0.0.0/0", "")] for network in project.networks if network.external}
     for network in project.networks:
         for index, pool in enumerate(network.ipam_pools):
@@ -270,22 +271,22 @@ def _addresses(project: ProjectSpec) -> Iterator[Refusal]:
                 )
     taken: dict[str, str] = {}
     for service in project.services:
-        several = _several(service)
+        several = _describe_multiple(service)
         for attachment in service.task.networks:
-            told = attachment.ipv4_address
-            if not told:
+            address = attachment.ipv4_address
+            if not address:
                 continue
             path = ("services", service.name, "networks", attachment.network, "ipv4_address")
             if several:
                 yield Refusal(path, f"one address, and {several}", "remove it, or run one replica")
             known = pools.get(attachment.network, [])
-            if problem := static_address_problem(told, known):
+            if problem := static_address_problem(address, known):
                 yield Refusal(
-                    path, problem, "" if known else _NAME_SUBNET.format(attachment.network)
+                    path, problem, "" if known else _SUBNET_HINT.format(attachment.network)
                 )
-            other = taken.setdefault(told, service.name)
+            other = taken.setdefault(address, service.name)
             if other != service.name:
-                yield Refusal(path, f"{told} is also that of {other}")
+                yield Refusal(path, f"{address} is also that of {other}")
 
 
 def _is_subnet(text: str) -> bool:
@@ -296,10 +297,10 @@ def _is_subnet(text: str) -> bool:
     return True
 
 
-def _copies(service: ServiceSpec) -> Iterator[Refusal]:
-    path, several = ("services", service.name), _several(service)
+def _check_single_instance(service: ServiceSpec) -> Iterator[Refusal]:
+    path, several = ("services", service.name), _describe_multiple(service)
     if service.dray.singleton:
-        for problem, hint in _against_singleton(service):
+        for problem, hint in _singleton_problems(service):
             yield Refusal((*path, KEY, "singleton"), problem, hint, is_mistake=True)
     if several and any(attachment.mac_address for attachment in service.task.networks):
         yield Refusal(path, f"one mac_address, and {several}", "remove it, or run one replica")
@@ -314,7 +315,7 @@ def _is_web_address(url: str) -> bool:
         return False
 
 
-def _scaling(service: ServiceSpec) -> Iterator[Refusal]:
+def _check_autoscale(service: ServiceSpec) -> Iterator[Refusal]:
     """Yield what keeps a service from being scaled automatically."""
     scaled = service.dray.autoscale
     if scaled is None:
@@ -328,7 +329,7 @@ def _scaling(service: ServiceSpec) -> Iterator[Refusal]:
             "only works for services that are woken by connections, not with a metric or a queue"
         )
         yield Refusal((*path, "min"), message, "write min: 1", is_mistake=True)
-    elif not scaled.replicas_min and not _has_own_address(service):
+    elif not scaled.replicas_min and not _has_vip(service):
         message = (
             "needs a service with an address of its own, to which clients connect while it sleeps"
         )
@@ -362,12 +363,12 @@ def _scaling(service: ServiceSpec) -> Iterator[Refusal]:
         )
 
 
-def _has_own_address(service: ServiceSpec) -> bool:
+def _has_vip(service: ServiceSpec) -> bool:
     is_inside = service.task.network_mode is NetworkMode.CLUSTER
     return is_inside and service.endpoint_mode is EndpointMode.VIP
 
 
-def _against_singleton(service: ServiceSpec) -> Iterator[tuple[str, str]]:
+def _singleton_problems(service: ServiceSpec) -> Iterator[tuple[str, str]]:
     """Yield what keeps a service from being a singleton, and what to do."""
     mode = service.mode
     if mode.kind in GLOBAL_KINDS:
@@ -391,28 +392,28 @@ def is_on_one_node(volume: VolumeSpec) -> bool:
     return is_local and reach(volume.name) is Reach.SERVICE
 
 
-def _beside_data(service: ServiceSpec, local: Collection[str]) -> Iterator[Refusal]:
-    """Yield more replicas than may be on the one node that has their data."""
+def _check_volume_capacity(service: ServiceSpec, local: Collection[str]) -> Iterator[Refusal]:
+    """Reject more replicas than `max_replicas_per_node` allows on the node with their volume."""
     most, replicas = service.placement.replicas_per_node_max, service.replicas_most
     mounted = [m.source for m in service.task.container.mounts if m.kind is MountKind.VOLUME]
-    found = next((source for source in mounted if source in local), "")
-    if found and 0 < most < replicas and service.mode.kind is ServiceModeKind.REPLICATED:
+    volume = next((source for source in mounted if source in local), "")
+    if volume and 0 < most < replicas and service.mode.kind is ServiceModeKind.REPLICATED:
         yield Refusal(
             ("services", service.name, "deploy", "placement", "max_replicas_per_node"),
-            f"the data of volume {found} is on one node, which can run {most} of the {replicas} "
+            f"the data of volume {volume} is on one node, which can run {most} of the {replicas} "
             "replicas",
             "remove it, or run fewer replicas",
         )
 
 
-def _stack(service: ServiceSpec) -> Iterator[Refusal]:
+def _check_network_mode(service: ServiceSpec) -> Iterator[Refusal]:
     mode = service.task.network_mode
     if mode is not NetworkMode.CLUSTER and service.task.networks:
         message = f"the service has network_mode: {mode.name.lower()}"
         yield Refusal(("services", service.name, "networks"), message, "remove one of them")
 
 
-def _affinities(service: ServiceSpec, names: dict[str, None]) -> Iterator[Refusal]:
+def _check_affinities(service: ServiceSpec, names: dict[str, None]) -> Iterator[Refusal]:
     for affinity in service.dray.affinities:
         is_here = affinity.target is AffinityTarget.SERVICE and "/" not in affinity.key
         if is_here and affinity.key not in names:

@@ -1,4 +1,4 @@
-"""Checks what is said of canary updates, which run two revisions beside each other."""
+"""Validates the canary and blue-green settings of a service."""
 
 from __future__ import annotations
 
@@ -16,23 +16,23 @@ PAUSE_MAX_S: Final = 2_592_000.0  # 30 days
 
 
 def canary_problems(service: ServiceSpec) -> Iterator[tuple[tuple[str, ...], str, str]]:
-    """Yield what keeps a service from being updated so: the key, what is wrong, what to do."""
-    told = service.dray.canary
-    if told is None:
+    """Yield the key, message and hint of each problem with a service's canary settings."""
+    canary = service.dray.canary
+    if canary is None:
         return
-    word = "blue_green" if told.is_blue_green else "canary"
+    key = "blue_green" if canary.is_blue_green else "canary"
     if service.mode.kind is not ServiceModeKind.REPLICATED or service.dray.schedule:
-        yield (word,), "only replicated services can be updated this way", "remove it"
+        yield (key,), "only replicated services can be updated this way", "remove it"
     elif service.dray.singleton:
-        yield (word,), "a singleton never runs two revisions at once", "remove one of them"
+        yield (key,), "a singleton never runs two revisions at once", "remove one of them"
     elif why := only_one(service):
-        yield (word,), f"two revisions cannot run side by side: {why}", "remove one of them"
-    if len(told.steps) > STEPS_MAX:
-        yield (word, "steps"), f"has {len(told.steps)} entries; the limit is {STEPS_MAX}", ""
-    elif any(one >= other for one, other in pairwise((0, *told.steps, 101))):
-        message = f"{[*told.steps]} are not increasing numbers from 1 to 100"
-        yield (word, "steps"), message, "write [5, 25, 50]"
-    if not 1 <= told.pause_s <= PAUSE_MAX_S:
-        yield (word, "pause"), "must be between 1s and 30 days", "write 5m"
-    if not 0 <= told.error_percent <= 100:
-        yield (word, "error_percent"), "must be between 0 and 100", "write 1"
+        yield (key,), f"two revisions cannot run side by side: {why}", "remove one of them"
+    if len(canary.steps) > STEPS_MAX:
+        yield (key, "steps"), f"has {len(canary.steps)} entries; the limit is {STEPS_MAX}", ""
+    elif any(one >= other for one, other in pairwise((0, *canary.steps, 101))):
+        message = f"{[*canary.steps]} are not increasing numbers from 1 to 100"
+        yield (key, "steps"), message, "write [5, 25, 50]"
+    if not 1 <= canary.pause_s <= PAUSE_MAX_S:
+        yield (key, "pause"), "must be between 1s and 30 days", "write 5m"
+    if not 0 <= canary.error_percent <= 100:
+        yield (key, "error_percent"), "must be between 0 and 100", "write 1"

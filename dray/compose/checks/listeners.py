@@ -1,4 +1,4 @@
-"""Who listens on one port, by the address of the node."""
+"""Tracks which services bind one port on which host addresses, to detect port conflicts."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ _T = TypeVar("_T", bound=Hashable)
 
 
 class Listeners(Generic[_T]):
-    """Those that have one port. Whoever listens on all addresses is in the way of everybody."""
+    """The listeners of one port, by address. A wildcard address conflicts with all others."""
 
     def __init__(self) -> None:
-        """Nobody has it yet."""
+        """Start empty."""
         self._by_address: dict[str, dict[_T, None]] = {}
 
     def add(self, address: str, who: _T) -> None:
-        """Add one; an empty address is all of them."""
+        """Add a listener; an empty address is the wildcard."""
         self._by_address.setdefault(address, {})[who] = None
 
     def on(self, address: str) -> Iterator[_T]:
-        """Yield those that listen there, too."""
+        """Yield the listeners that conflict with an address."""
         if not address:
             return chain.from_iterable(self._by_address.values())
         return chain(self._by_address.get("", ()), self._by_address.get(address, ()))

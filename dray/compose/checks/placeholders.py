@@ -1,8 +1,8 @@
-"""Checks Swarm's placeholders, such as `{{.Task.Slot}}`, before any task is placed.
+"""Validates Swarm placeholders, such as `{{.Task.Slot}}`, before any task is placed.
 
-They are filled in as a node does it, for a few tasks of each service: the first, the second and the
-last one. What a node's name makes of a text is not known here, so the shortest name stands for it:
-what is too long then is too long everywhere.
+They are expanded as on a node, for the first, second and last task of each service. Node names are
+unknown here, so the shortest possible name is used: a value that is too long then is too long
+everywhere.
 """
 
 from __future__ import annotations
@@ -36,53 +36,57 @@ from dray.templates.swarm import (
 
 __all__ = ["placeholder_mistakes"]
 
-_AN_ID: Final = "a" * ID_LENGTH
-# Characters of configs and secrets that are tried, and what each counts beside its own: some
-# seconds in all. Mistakes beyond that are found by nodes.
-_TRIED_MAX: Final = 8_388_608
-_TRIED_EACH: Final = 4_096
+_DUMMY_ID: Final = "a" * ID_LENGTH
+# Budget of config and secret characters to expand (a few seconds of work), and the fixed cost per
+# file. Nodes find errors beyond it.
+_EXPANSION_BUDGET: Final = 8_388_608
+_COST_PER_FILE: Final = 4_096
 
 _File: TypeAlias = ConfigSpec | SecretSpec
 
 
 def placeholder_mistakes(project: ProjectSpec) -> Iterator[tuple[Path, Mistake]]:
     """Yield what is wrong with placeholders, each place once, by its path in the project."""
-    found: Mistakes = {}
+    mistakes: Mistakes = {}
     volumes = {volume.key: volume for volume in project.volumes}
     files: dict[tuple[str, str], _File] = {
-        **{("configs", each.key): each for each in project.configs},
-        **{("secrets", each.key): each for each in project.secrets},
+        **{("configs", config.key): config for config in project.configs},
+        **{("secrets", secret.key): secret for secret in project.secrets},
     }
     tried = 0
     for service in project.services:
         container = service.task.container
-        mounted = _mounted(container, volumes)
+        mounted = _mounted_volumes(container, volumes)
         templates = [each for each in _files(container) if _is_file_template(files.get(each))]
         if not container.placeholders:
-            found |= _unmarked(service, mounted, templates)
+            mistakes |= _check_unflagged(service, mounted, templates)
             continue
-        for values in _tasks(project.name, service):
-            own: Mistakes = {}
-            filled = fill_container(container, values, own)
-            _note(found, ("services", service.name), own)
+        for values in _sample_tasks(project.name, service):
+            local: Mistakes = {}
+            filled = fill_container(container, values, local)
+            _add_mistakes(mistakes, ("services", service.name), local)
             for volume in mounted:
-                own = {}
-                fill_volume(volume, values, own)
-                _note(found, ("volumes", volume.key), own)
+                local = {}
+                fill_volume(volume, values, local)
+                _add_mistakes(mistakes, ("volumes", volume.key), local)
             for path in templates:
-                tried += _TRIED_EACH + len(files[path].content)
-                if tried <= _TRIED_MAX:
-                    _note(found, path, _in_file(files[path], files, filled, values))
-    yield from found.items()
+                tried += _COST_PER_FILE + len(files[path].content)
+                if tried <= _EXPANSION_BUDGET:
+                    _add_mistakes(
+                        mistakes, path, _check_content(files[path], files, filled, values)
+                    )
+    yield from mistakes.items()
 
 
-def _note(found: Mistakes, above: Path, own: Mistakes) -> None:
-    """Add mistakes by their path below another one; what is known of a place stays."""
-    for path, mistake in own.items():
-        found.setdefault((*above, *path), mistake)
+def _add_mistakes(mistakes: Mistakes, above: Path, local: Mistakes) -> None:
+    """Add errors below a path prefix, keeping the first error of each path."""
+    for path, mistake in local.items():
+        mistakes.setdefault((*above, *path), mistake)
 
 
-def _mounted(container: ContainerSpec, volumes: Mapping[str, VolumeSpec]) -> list[VolumeSpec]:
+def _mounted_volumes(
+    container: ContainerSpec, volumes: Mapping[str, VolumeSpec]
+) -> list[VolumeSpec]:
     sources = [mount.source for mount in container.mounts if mount.kind is MountKind.VOLUME]
     return [volumes[source] for source in sources if source in volumes]
 
@@ -90,8 +94,8 @@ def _mounted(container: ContainerSpec, volumes: Mapping[str, VolumeSpec]) -> lis
 def _files(container: ContainerSpec) -> Iterable[tuple[str, str]]:
     """Return the paths of the configs and secrets that a container mounts."""
     return (
-        *(("configs", each.source) for each in container.configs),
-        *(("secrets", each.source) for each in container.secrets),
+        *(("configs", config.source) for config in container.configs),
+        *(("secrets", secret.source) for secret in container.secrets),
     )
 
 
@@ -99,12 +103,12 @@ def _is_file_template(entry: _File | None) -> bool:
     return entry is not None and bool(entry.template_driver) and not entry.external
 
 
-def _unmarked(
+def _check_unflagged(
     service: ServiceSpec, mounted: Iterable[VolumeSpec], templates: Iterable[tuple[str, str]]
 ) -> Mistakes:
-    """Return the templates that a service uses though it has no placeholders by its own word.
+    """Report the templates that a service uses although its `placeholders` flag is unset.
 
-    The loader sees to that word; other programs may forget it.
+    The loader sets that flag; other programs may forget it.
     """
     named = [
         ("volumes", volume.key)
@@ -119,8 +123,8 @@ def _unmarked(
     }
 
 
-def _tasks(project: str, service: ServiceSpec) -> Iterator[Placeholders]:
-    """Yield what placeholders stand for in some tasks of a service."""
+def _sample_tasks(project: str, service: ServiceSpec) -> Iterator[Placeholders]:
+    """Yield placeholder values for some sample tasks of a service."""
     last = max(service.replicas_most, 1)
     slots = [0] if service.mode.kind in GLOBAL_KINDS else sorted({1, min(2, last), last})
     for slot in slots:
@@ -129,14 +133,14 @@ def _tasks(project: str, service: ServiceSpec) -> Iterator[Placeholders]:
             service.name,
             service.labels,
             slot=slot,
-            task_id=_AN_ID,
-            node_id=_AN_ID,
+            task_id=_DUMMY_ID,
+            node_id=_DUMMY_ID,
             node_name="n",
             machine="x86_64",
         )
 
 
-def _in_file(
+def _check_content(
     entry: _File,
     files: Mapping[tuple[str, str], _File],
     container: ContainerSpec,
@@ -153,7 +157,7 @@ def _in_file(
         paths = ((f"{function}s", each.source) for each in mounted)
         used = [files[path] for path in paths if path in files]
         if function in functions and any(each.external for each in used):
-            return {}  # what it is made from is in the cluster
+            return {}  # its inputs are only in the cluster
         known[function] = {each.key: each.content for each in used}
     filled = fill_content(values, container, entry.content, known["secret"], known["config"])
     return {(): filled} if isinstance(filled, Mistake) else {}

@@ -1,4 +1,4 @@
-"""Checks that the parts of a project fit together: references, exclusions, limits, cycles."""
+"""Validates references between a project's parts, mutually exclusive keys and dependency cycles."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _SERVICE_PREFIX: Final = "service:"
 
 
 def check_entries(tree: Map, problems: Problems) -> None:
-    """Check what can be seen in one entry alone; the tree has long syntaxes and is sound."""
+    """Validate each entry on its own; the tree is in long syntax and structurally valid."""
     for name, volume in (tree.get("volumes") or {}).items():
         if volume is not None and volume.get("external") is True:
             for key in volume:
@@ -56,10 +56,10 @@ def _check_service_entries(service: Map, path: Keys, problems: Problems) -> None
             where = (*path, "ports", index)
             problems.add(service.mark_of("ports"), where, f"{port} is not a port")
         if isinstance(port, Map) and "target" not in port:
-            _lacks_target(port, (*path, "ports", index), problems)
+            _report_missing_target(port, (*path, "ports", index), problems)
     for index, volume in enumerate(service.get("volumes") or ()):
         if isinstance(volume, Map) and not volume.get("target"):
-            _lacks_target(volume, (*path, "volumes", index), problems)
+            _report_missing_target(volume, (*path, "volumes", index), problems)
     develop = service.get("develop") or {}
     for index, watch in enumerate(develop.get("watch") or ()):
         if watch.get("path") == "":
@@ -81,7 +81,7 @@ def _check_service_entries(service: Map, path: Keys, problems: Problems) -> None
                 )
 
 
-def _lacks_target(entry: Map, path: Keys, problems: Problems) -> None:
+def _report_missing_target(entry: Map, path: Keys, problems: Problems) -> None:
     if problems.is_lost((*path, "target")):
         problems.refuse(path)
     else:
@@ -91,8 +91,8 @@ def _lacks_target(entry: Map, path: Keys, problems: Problems) -> None:
 # ---- the whole project ---------------------------------------------------------------------------
 
 
-class _Check:
-    """One pass over a project in its printed shape."""
+class _ReferenceChecker:
+    """One validation pass over a canonical config."""
 
     def __init__(self, config: Map, disabled: frozenset[str], problems: Problems) -> None:
         self._config = config
@@ -114,9 +114,9 @@ class _Check:
             message = "has neither an image nor a build"
             self.refuse(path, message, "add `image:` or `build:`", (*path, "image"))
         self._build(service.get("build") or Map(None), service, (*path, "build"))
-        self._references(name, service, path)
-        self._amounts(service, path)
-        self._mounts(service, path)
+        self._check_references(name, service, path)
+        self._check_quantities(service, path)
+        self._check_mounts(service, path)
         test = (service.get("healthcheck") or {}).get("test")
         where: Keys = (*path, "healthcheck", "test")
         is_started = not test or test[0] in ("CMD", "CMD-SHELL", "NONE")
@@ -136,7 +136,7 @@ class _Check:
                 target = context.removeprefix(_SERVICE_PREFIX)
                 where = (*path, "additional_contexts", key)
                 if target not in self._services:
-                    self._undefined(where, "service", target, self._services)
+                    self._report_undefined(where, "service", target, self._services)
                 elif "build" not in self._services[target] and not self._is_lost(
                     ("services", target), "build"
                 ):
@@ -147,26 +147,26 @@ class _Check:
         if platforms and platform and platform not in platforms and is_whole:
             message = f"must include the service's platform {platform!r}"
             self.refuse((*path, "platforms"), message)
-        self._named(build, "secrets", "secret", path)
+        self._check_sources(build, "secrets", "secret", path)
 
-    def _undefined(self, path: Keys, what: str, name: str, known: Iterable[str]) -> None:
+    def _report_undefined(self, path: Keys, what: str, name: str, known: Iterable[str]) -> None:
         if what == "service" and name in self._disabled:
             message = f"service {name!r} is not enabled: none of its profiles is active"
             self.refuse(path, message, "activate it with --profile")
             return
         if self._problems.is_lost((f"{what}s", name)):
-            self._problems.refuse(path)  # what it names was refused, and that is told
+            self._problems.refuse(path)  # the target was rejected, which is already reported
             return
         hint = did_you_mean(name, known) or (f"define it under `{what}s:`" if what else "")
         self.refuse(path, f"there is no {what} {name!r}", hint)
 
-    def _named(self, holder: Map, key: str, what: str, path: Keys) -> None:
+    def _check_sources(self, holder: Map, key: str, what: str, path: Keys) -> None:
         known = self._config.get(key) or {}
         for index, mount in enumerate(holder.get(key) or ()):
             if mount.get("source") not in known:
-                self._undefined((*path, key, index), what, mount.get("source", ""), known)
+                self._report_undefined((*path, key, index), what, mount.get("source", ""), known)
 
-    def _references(self, name: str, service: Map, path: Keys) -> None:
+    def _check_references(self, name: str, service: Map, path: Keys) -> None:
         networks = service.get("networks") or {}
         mode = service.get("network_mode", "")
         if mode and networks:
@@ -175,21 +175,21 @@ class _Check:
             known = self._config.get(section) or {}
             for key in service.get(section) or ():
                 if key not in known:
-                    self._undefined((*path, section, key), what, key, known)
-        self._named(service, "configs", "config", path)
-        self._named(service, "secrets", "secret", path)
+                    self._report_undefined((*path, section, key), what, key, known)
+        self._check_sources(service, "configs", "config", path)
+        self._check_sources(service, "secrets", "secret", path)
         volumes = self._config.get("volumes") or {}
         for index, mount in enumerate(service.get("volumes") or ()):
             source = mount.get("source")
             if mount["type"] == "volume" and source and source not in volumes:
-                self._undefined((*path, "volumes", index), "volume", source, volumes)
+                self._report_undefined((*path, "volumes", index), "volume", source, volumes)
         for key, dependency in (service.get("depends_on") or {}).items():
             is_optional = key in self._disabled and not dependency["required"]
             if key not in self._services and not is_optional:
-                others = (each for each in self._services if each != name)
-                self._undefined((*path, "depends_on", key), "service", key, others)
+                others = (service for service in self._services if service != name)
+                self._report_undefined((*path, "depends_on", key), "service", key, others)
 
-    def _amounts(self, service: Map, path: Keys) -> None:
+    def _check_quantities(self, service: Map, path: Keys) -> None:
         deploy = service.get("deploy")
         scale = service.get("scale")
         replicas = None if deploy is None else deploy.get("replicas")
@@ -214,7 +214,7 @@ class _Check:
                 message = f"differs from deploy.resources.{holder}.{inner}"
                 self.refuse((*path, key), message, "set only one of them")
 
-    def _mounts(self, service: Map, path: Keys) -> None:
+    def _check_mounts(self, service: Map, path: Keys) -> None:
         taken: dict[str, Keys] = {}
         targets: list[tuple[Keys, str]] = [
             ((*path, "tmpfs", index), entry.partition(":")[0])
@@ -235,10 +235,12 @@ class _Check:
         done: set[str] = set()
         for start in sorted(self._services):
             if start not in done:
-                self._follow(start, done)
+                self._find_cycles_from(start, done)
 
-    def _follow(self, start: str, done: set[str]) -> None:
-        trail: dict[str, Iterator[str]] = {start: self._next(start)}  # from `start` to where we are
+    def _find_cycles_from(self, start: str, done: set[str]) -> None:
+        trail: dict[str, Iterator[str]] = {
+            start: self._dependencies_of(start)
+        }  # from `start` to where we are
         while trail:
             name = next(reversed(trail))
             step = next(trail[name], None)
@@ -252,22 +254,22 @@ class _Check:
                 path = ("services", name, "depends_on", step)
                 self.refuse(path, f"services depend on one another in a cycle: {shown}")
             elif step not in done:
-                trail[step] = self._next(step)
+                trail[step] = self._dependencies_of(step)
 
-    def _next(self, name: str) -> Iterator[str]:
+    def _dependencies_of(self, name: str) -> Iterator[str]:
         depends = self._services[name].get("depends_on") or {}
-        return iter(sorted(each for each in depends if each in self._services))
+        return iter(sorted(depend for depend in depends if depend in self._services))
 
 
 def check_project(config: Map, disabled: frozenset[str], problems: Problems) -> None:
     """Check references between the parts of a project.
 
     Args:
-        config: The project in its printed shape, enabled services only.
+        config: The canonical config, enabled services only.
         disabled: Services that no active profile enables.
-        problems: Gathers what does not fit.
+        problems: Collects what does not fit.
     """
-    check = _Check(config, disabled, problems)
+    check = _ReferenceChecker(config, disabled, problems)
     for name, service in config["services"].items():
         check.service(name, service)
     for name, secret in (config.get("secrets") or {}).items():

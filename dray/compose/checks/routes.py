@@ -1,4 +1,4 @@
-"""The rules for routes: how one must be, and that no two services claim the same."""
+"""Validates ingress routes, and detects two services that claim the same host and path."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _LABEL: Final = "[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 _HOST: Final = re.compile(rf"(\*\.)?{_LABEL}(\.{_LABEL})*")
 _PATH: Final = re.compile(r"(/[A-Za-z0-9._~!$&'()+,;=:@%-]+)*")  # nothing that the proxy expands
 _USER: Final = re.compile(r"[A-Za-z0-9._@+-]{1,64}")
-# Each step of the cost doubles what a request with a password takes of all proxies: 14 is a second.
+# Each step of the cost doubles a proxy's time per password check: 14 takes a second.
 _BCRYPT: Final = re.compile(r"\$2[aby]\$(0[4-9]|1[0-4])\$[./A-Za-z0-9]{53}")
 _HEADER: Final = re.compile(r"[A-Za-z0-9-]{1,64}")
 _HEADER_VALUE: Final = re.compile(r"[ -z|~]{0,4096}")  # ASCII without braces
@@ -24,10 +24,10 @@ _TIMEOUT_S_MAX: Final = 86_400.0
 
 
 class Clash(NamedTuple):
-    """A route that somebody else has, or the same service twice.
+    """A route that another service already has, or that one service has twice.
 
     Attributes:
-        service: Whose it is.
+        service: The service with the duplicate.
         position: Its place among the service's routes.
         message: What is wrong.
     """
@@ -62,11 +62,11 @@ def clashes(services: Iterable[tuple[str, ServiceSpec]]) -> Iterator[Clash]:
 
 def route_problem(route: IngressRoute) -> tuple[str, str] | None:
     """Return what is wrong with a route, and what to do; None: nothing is."""
-    for each in route.hosts:
-        is_host = _HOST.fullmatch(each) and len(each) <= _HOST_LENGTH_MAX
-        if not is_host or each.rpartition(".")[2].isdecimal():
-            hint = "" if each.isascii() else "write it as browsers send it: xn--…"
-            return f"{each!r} is not a host name", hint
+    for host in route.hosts:
+        is_host = _HOST.fullmatch(host) and len(host) <= _HOST_LENGTH_MAX
+        if not is_host or host.rpartition(".")[2].isdecimal():
+            hint = "" if host.isascii() else "write it as browsers send it: xn--…"
+            return f"{host!r} is not a host name", hint
     if not 1 <= route.port <= _PORT_MAX:
         return f"{route.port} is not a port", f"a port is 1 to {_PORT_MAX}"
     if _PATH.fullmatch(route.path) is None:
@@ -79,7 +79,7 @@ def route_problem(route: IngressRoute) -> tuple[str, str] | None:
 def _option_problem(route: IngressRoute) -> tuple[str, str] | None:
     """Return what is wrong with the options of a route.
 
-    The proxy replaces what is in braces by what it knows, be it a file: no text may have any.
+    Caddy expands placeholders in braces, even to file contents, so no value may contain any.
     """
     if route.redirect_from and route.host[0] == "*":
         return "redirect_from needs one name to redirect to", "write the host without *."

@@ -1,1 +1,1 @@
-"""Several files, with what they include and extend, as one tree."""
+"""Merges several Compose files, with their `include` and `extends`, into one tree."""

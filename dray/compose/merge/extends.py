@@ -1,4 +1,4 @@
-"""Carries out `extends`: one service takes over another one."""
+"""Resolves `extends`, by which a service inherits the settings of another."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ class Source:
         services: Its services; extended ones are replaced in place.
         resets: Paths that the file tagged `!reset` or `!override`.
         is_main: Whether the file is loaded for itself, and not only to extend its services.
-        is_partial: Whether something in a file that is not was refused.
-        ready: Services of a file that is not, whose short syntaxes and paths were resolved.
+        is_partial: Whether something was rejected in a file that is not a main one.
+        ready: Services of such a file whose short syntax and paths are already resolved.
     """
 
     path: str
@@ -43,17 +43,17 @@ class Source:
 
 
 def extend_services(session: Session, source: Source, environment: Mapping[str, str]) -> None:
-    """Carry out `extends` in all services of a file, in place.
+    """Resolve `extends` in all services of a file, in place.
 
     Raises:
         Refused: A file cannot be read, or services extend one another in a cycle.
     """
-    extension = _Extension(session, environment)
+    extension = _ExtendsResolver(session, environment)
     for name in list(source.services):
         extension.extended(source, name, ())
 
 
-class _Extension:
+class _ExtendsResolver:
     """Extends the services of one file; other files are read once."""
 
     def __init__(self, session: Session, environment: Mapping[str, str]) -> None:
@@ -62,7 +62,7 @@ class _Extension:
         self._sources: dict[str, Source] = {}
 
     def extended(self, source: Source, name: str, trail: tuple[tuple[str, str], ...]) -> Map | None:
-        """Return a service with what it extends; None if it is empty or no mapping."""
+        """Return a service merged with its base; None if it is empty or not a mapping."""
         service = source.services.get(name)
         if not isinstance(service, Map):
             return None
@@ -72,7 +72,7 @@ class _Extension:
         file = extends.get("file") if isinstance(extends, Map) else None
         if not isinstance(reference, str) or not isinstance(file, str | None):
             return service  # nothing to extend, or the structural check reports it
-        base = self._base(source, service, name, reference, file, trail)
+        base = self._resolve_base(source, service, name, reference, file, trail)
         service.drop("extends")
         if base is None:
             self._session.problems.doubt(("services", name))
@@ -85,13 +85,13 @@ class _Extension:
         services[name] = copy
         reset(wrapped, source.resets)
         merged = merge_service(copy, service, name, self._session.problems)
-        self._settle(source, name, merged)
+        self._prune_rejected(source, name, merged)
         merged.drop("extends")
         merged.mark = service.mark
         source.services[name] = merged
         return merged
 
-    def _base(
+    def _resolve_base(
         self,
         source: Source,
         service: Map,
@@ -100,7 +100,7 @@ class _Extension:
         file: str | None,
         trail: tuple[tuple[str, str], ...],
     ) -> Map | None:
-        """Return the service that is extended, itself extended."""
+        """Return the base service, with its own `extends` resolved."""
         problems = self._session.problems
         mark = service.mark_of("extends")
         where: Keys = ("services", name, "extends")
@@ -118,7 +118,7 @@ class _Extension:
             path = absolute(file, source.folder, self._session.home)
             if path != source.path or not source.is_main:
                 try:
-                    other = self._source(path, service, where)
+                    other = self._load_source(path, service, where)
                 except Unread:
                     return None
         if reference not in other.services:
@@ -134,7 +134,7 @@ class _Extension:
             problems.doubt(("services", name))
         return base
 
-    def _source(self, path: str, service: Map, where: Keys) -> Source:
+    def _load_source(self, path: str, service: Map, where: Keys) -> Source:
         """Return a file that is read only to extend its services."""
         known = self._sources.get(path)
         if known is not None:
@@ -164,19 +164,19 @@ class _Extension:
         return source
 
     def _prepare(self, source: Source, service: Map, name: str) -> None:
-        """Make the syntaxes of a service of another file long, and its paths absolute."""
+        """Expand the short syntax and resolve the paths of a service from another file."""
         if source.is_main or name in source.ready:
             return
         source.ready.add(name)
         unify_service(service)
         lengthen_service(self._session, service, name)
-        self._settle(source, name, service)
+        self._prune_rejected(source, name, service)
         unify_service(service)
         resolve_service_paths(self._session, service, name, source.folder)
-        self._settle(source, name, service)
+        self._prune_rejected(source, name, service)
 
-    def _settle(self, source: Source, name: str, service: Map) -> None:
-        """Take what was refused out of a service."""
+    def _prune_rejected(self, source: Source, name: str, service: Map) -> None:
+        """Remove rejected values from a service."""
         wrapped, services = Map(None), Map(None)
         wrapped["services"] = services
         services[name] = service

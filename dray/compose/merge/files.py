@@ -1,7 +1,7 @@
-"""Makes one tree of several files, with what they include and extend.
+"""Merges several Compose files into one tree, resolving `include` and `extends`.
 
-Files are laid over one another in order. In each, variables are replaced first, then `include` and
-`extends` are carried out, then the result is checked and its short syntaxes are made long.
+Later files override earlier ones. Each file is interpolated first, then its `include` and `extends`
+are resolved, then the result is validated and its short syntax expanded.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _IMPORTED: Final = ("services", "volumes", "networks", "secrets", "configs", "mo
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """What files are read against.
+    """The directory and environment in which files are read.
 
     Attributes:
         folder: What relative paths are resolved against.
@@ -73,7 +73,7 @@ def load_tree(
     tree = Map(None)
     for path in paths:
         for document in session.documents(path, mark, where):
-            tree = _lay_over(session, tree, _File(path, scope, document))
+            tree = _merge_document(session, tree, _File(path, scope, document))
     schedule_jobs(session, tree)
     fill_defaults(tree)
     check_entries(tree, problems)
@@ -84,8 +84,8 @@ def load_tree(
     return tree
 
 
-def _lay_over(session: Session, tree: Map, file: _File) -> Map:
-    """Return a tree with one more document laid over it."""
+def _merge_document(session: Session, tree: Map, file: _File) -> Map:
+    """Merge one more document into a tree."""
     root, problems = file.document.root, session.problems
     if not isinstance(root, Map):
         # Text may be an env file that was named by mistake, so it is not quoted.
@@ -128,7 +128,7 @@ def _include(session: Session, root: Map, file: _File) -> None:
         root.drop("include")
         return
     if not check_section(root, "include", session.problems):
-        _doubt_all(session)
+        _mark_sections_incomplete(session)
         session.problems.settle(root)
     entries: Seq = root.get("include") or Seq(None)
     for index, entry in enumerate(entries):
@@ -137,7 +137,7 @@ def _include(session: Session, root: Map, file: _File) -> None:
         try:
             imported = _load_included(session, entry, file, mark, where)
         except Unread:
-            _doubt_all(session)
+            _mark_sections_incomplete(session)
             continue
         for section in _IMPORTED:
             if isinstance(imported.get(section), Map):
@@ -145,7 +145,7 @@ def _include(session: Session, root: Map, file: _File) -> None:
     root.drop("include")
 
 
-def _doubt_all(session: Session) -> None:
+def _mark_sections_incomplete(session: Session) -> None:
     """Note that anything may be defined in a file that cannot be included."""
     for section in _IMPORTED:
         session.problems.doubt((section,))
@@ -156,7 +156,7 @@ def _load_included(
 ) -> Map:
     scope, home = file.scope, session.home
     details = entry if isinstance(entry, Map) else Map(mark)
-    paths = _texts(details.get("path") if isinstance(entry, Map) else entry)
+    paths = _as_list(details.get("path") if isinstance(entry, Map) else entry)
     paths = [absolute(path, scope.folder, home) for path in paths]
     if not paths:
         if not session.problems.is_lost((*where, "path")):
@@ -171,20 +171,20 @@ def _load_included(
         message = f"files include one another more than {INCLUDES_MAX} deep"
         session.problems.add(mark, where, message)
         raise Refused
-    folder = posixpath.dirname(paths[0])
+    directory = posixpath.dirname(paths[0])
     if details.get("project_directory"):
-        folder = absolute(details["project_directory"], scope.folder, home)
-    env_files = [path for path in _texts(details.get("env_file")) if path != "/dev/null"]
+        directory = absolute(details["project_directory"], scope.folder, home)
+    env_files = [path for path in _as_list(details.get("env_file")) if path != "/dev/null"]
     if "env_file" in details:
         env_paths = [absolute(path, scope.folder, home) for path in env_files]
     else:
-        default = posixpath.join(folder, ".env")
+        default = posixpath.join(directory, ".env")
         env_paths = [default] if session.is_file(default) else []
     environment = session.with_env_files(scope.environment, env_paths, mark, where)
-    return load_tree(session, paths, Scope(folder, environment, chain), mark, where)
+    return load_tree(session, paths, Scope(directory, environment, chain), mark, where)
 
 
-def _texts(value: object) -> list[str]:
+def _as_list(value: object) -> list[str]:
     if value is None:
         return []
     return [value] if isinstance(value, str) else list(value)  # type: ignore[call-overload]
@@ -208,7 +208,7 @@ def _import_section(session: Session, imported: Map, root: Map, section: str, fi
         target[name] = merged
 
 
-# ---- variables that are only named ---------------------------------------------------------------
+# ---- variables without a value -------------------------------------------------------------------
 
 
 def _resolve_variables(session: Session, tree: Map, environment: Mapping[str, str]) -> None:

@@ -1,7 +1,7 @@
-"""Makes services of `jobs:`, the draft of the Compose Specification for work that is triggered.
+"""Converts `jobs:`, a draft section of the Compose Specification, into services.
 
-A job may say all that a service may. When it runs is then said by `x-dray.schedule`; without a
-trigger it runs when somebody asks for it.
+A job accepts every key of a service. Its schedule trigger becomes `x-dray.schedule`; without a
+trigger it runs only on request.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def _take_triggers(session: Session, job: Map, name: str) -> None:
 
 
 def schedule_jobs(session: Session, tree: Map) -> None:
-    """Let the jobs that no file gives a trigger run by hand."""
+    """Mark the jobs that have no trigger in any file as manual."""
     services = tree.get("services")
     if not isinstance(services, Map):
         return

@@ -1,7 +1,7 @@
-"""Lays one Compose tree over another.
+"""Merges one Compose tree over another, by the specification's override rules.
 
-Mappings merge key by key, lists are joined, scalars are replaced; the tables below hold the
-specification's exceptions. `unify` then drops what a later item of a list replaces.
+Mappings merge by key, lists are concatenated and scalars are replaced; the tables below hold the
+exceptions. `unify` then removes list items that a later item overrides.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ _Rule: TypeAlias = Callable[[Any, Any, Keys, Problems], Any]
 
 
 def merge(base: Map, over: Map, problems: Problems) -> Map:
-    """Return `base` with another whole file laid over it; both are used up."""
+    """Merge a whole file over `base`; both arguments are consumed."""
     return _merge_mappings(base, over, (), problems)
 
 
 def merge_service(base: Map, over: Map, name: str, problems: Problems) -> Map:
-    """Return a service with another laid over it (`extends`); both are used up."""
+    """Merge a service over its base (`extends`); both arguments are consumed."""
     return _merge_mappings(base, over, ("services", name), problems)
 
 
 def merge_entry(base: Any, over: Any, section: str, name: str, problems: Problems) -> Any:
-    """Return an entry of a section with another of the same name laid over it."""
+    """Merge an entry of a section over another of the same name."""
     if not isinstance(base, Map) or not isinstance(over, Map):
         return base if over is None else over
     return _merge_mappings(base, over, (section, name), problems)
@@ -44,7 +44,7 @@ def _merge_mappings(base: Map, over: Map, path: Keys, problems: Problems) -> Map
         rule = _rule_at(inner)
         old = base[key]
         if rule is not None:
-            merged = rule(_Side(base, key), _Side(over, key), inner, problems)
+            merged = rule(_Operand(base, key), _Operand(over, key), inner, problems)
         elif value is None:
             continue
         elif isinstance(old, Map) and isinstance(value, Map):
@@ -65,8 +65,8 @@ def _merge_mappings(base: Map, over: Map, path: Keys, problems: Problems) -> Map
     return base
 
 
-class _Side:
-    """One of two values that meet, with its place."""
+class _Operand:
+    """One operand of a merge, with its source position."""
 
     __slots__ = ("mark", "value")
 
@@ -75,18 +75,18 @@ class _Side:
         self.mark: Mark | None = holder.mark_of(key)
 
 
-def _replace(_base: _Side, over: _Side, _path: Keys, _problems: Problems) -> Any:
+def _replace(_base: _Operand, over: _Operand, _path: Keys, _problems: Problems) -> Any:
     return over.value
 
 
-def _join(base: _Side, over: _Side, _path: Keys, _problems: Problems) -> Any:
+def _concatenate(base: _Operand, over: _Operand, _path: Keys, _problems: Problems) -> Any:
     first, second = _as_list(base), _as_list(over)
     first.extend(second)
     first.marks.extend(second.marks)
     return first
 
 
-def _join_new(base: _Side, over: _Side, _path: Keys, _problems: Problems) -> Any:
+def _concatenate_unique(base: _Operand, over: _Operand, _path: Keys, _problems: Problems) -> Any:
     first = _as_list(base)
     for index, item in enumerate(second := _as_list(over)):
         if item not in first:
@@ -94,8 +94,8 @@ def _join_new(base: _Side, over: _Side, _path: Keys, _problems: Problems) -> Any
     return first
 
 
-def _as_list(side: _Side) -> Seq:
-    """Return `KEY=value` items for a mapping, one item for a text, a list as it is."""
+def _as_list(side: _Operand) -> Seq:
+    """Return `KEY=value` items for a mapping, one item for a string, a list as it is."""
     value = side.value
     if isinstance(value, Seq):
         return value
@@ -113,7 +113,7 @@ def _as_list(side: _Side) -> Seq:
     return result
 
 
-def _as_map(side: _Side, default: dict[str, Any] | None) -> Map:
+def _as_map(side: _Operand, default: dict[str, Any] | None) -> Map:
     """Return a mapping for a list of names, each with the default value."""
     value = side.value
     if isinstance(value, Map):
@@ -127,14 +127,14 @@ def _as_map(side: _Side, default: dict[str, Any] | None) -> Map:
 
 
 def _by_name(default: dict[str, Any] | None) -> _Rule:
-    def merge_by_name(base: _Side, over: _Side, path: Keys, problems: Problems) -> Any:
+    def merge_by_name(base: _Operand, over: _Operand, path: Keys, problems: Problems) -> Any:
         return _merge_mappings(_as_map(base, default), _as_map(over, default), path, problems)
 
     return merge_by_name
 
 
-def _merge_build(base: _Side, over: _Side, path: Keys, problems: Problems) -> Any:
-    def long(side: _Side) -> Map:
+def _merge_build(base: _Operand, over: _Operand, path: Keys, problems: Problems) -> Any:
+    def long(side: _Operand) -> Map:
         if isinstance(side.value, str):
             result = Map(side.mark)
             result.put("context", side.value, side.mark, side.mark)
@@ -144,7 +144,7 @@ def _merge_build(base: _Side, over: _Side, path: Keys, problems: Problems) -> An
     return _merge_mappings(long(base), long(over), path, problems)
 
 
-def _merge_logging(base: _Side, over: _Side, path: Keys, problems: Problems) -> Any:
+def _merge_logging(base: _Operand, over: _Operand, path: Keys, problems: Problems) -> Any:
     old, new = base.value, over.value
     if not isinstance(old, Map) or not isinstance(new, Map):
         return old if new is None else new
@@ -153,10 +153,10 @@ def _merge_logging(base: _Side, over: _Side, path: Keys, problems: Problems) -> 
     return _merge_mappings(old, new, path, problems)
 
 
-def _merge_pools(base: _Side, over: _Side, path: Keys, problems: Problems) -> Any:
-    """Return the later address pools, each laid over the earlier one of its subnet.
+def _merge_pools(base: _Operand, over: _Operand, path: Keys, problems: Problems) -> Any:
+    """Return the later address pools, each merged over the earlier one of its subnet.
 
-    Earlier pools of other subnets are dropped, as the official tool does.
+    Earlier pools of other subnets are dropped, as Docker Compose does.
     """
     if not isinstance(base.value, Seq) or not isinstance(over.value, Seq):
         return over.value
@@ -171,35 +171,35 @@ def _merge_pools(base: _Side, over: _Side, path: Keys, problems: Problems) -> An
 
 _STARTED: Final = {"condition": "service_started", "required": True}
 _SERVICE_RULES: Final[dict[tuple[str, ...], _Rule]] = {
-    ("annotations",): _join,
+    ("annotations",): _concatenate,
     ("build",): _merge_build,
-    ("build", "additional_contexts"): _join,
-    ("build", "args"): _join,
-    ("build", "extra_hosts"): _join_new,
-    ("build", "labels"): _join,
+    ("build", "additional_contexts"): _concatenate,
+    ("build", "args"): _concatenate,
+    ("build", "extra_hosts"): _concatenate_unique,
+    ("build", "labels"): _concatenate,
     ("command",): _replace,
     ("depends_on",): _by_name(_STARTED),
-    ("deploy", "labels"): _join,
-    ("dns",): _join,
-    ("dns_opt",): _join,
-    ("dns_search",): _join,
+    ("deploy", "labels"): _concatenate,
+    ("dns",): _concatenate,
+    ("dns_opt",): _concatenate,
+    ("dns_search",): _concatenate,
     ("entrypoint",): _replace,
-    ("env_file",): _join,
-    ("environment",): _join,
-    ("extra_hosts",): _join_new,
+    ("env_file",): _concatenate,
+    ("environment",): _concatenate,
+    ("extra_hosts",): _concatenate_unique,
     ("healthcheck", "test"): _replace,
-    ("label_file",): _join,
-    ("labels",): _join,
+    ("label_file",): _concatenate,
+    ("labels",): _concatenate,
     ("logging",): _merge_logging,
     ("models",): _by_name(None),
     ("networks",): _by_name(None),
-    ("sysctls",): _join,
-    ("tmpfs",): _join,
+    ("sysctls",): _concatenate,
+    ("tmpfs",): _concatenate,
 }
 _RULES: Final[dict[tuple[str, ...], _Rule]] = {
     ("networks", "ipam", "config"): _merge_pools,
-    ("networks", "labels"): _join,
-    ("volumes", "labels"): _join,
+    ("networks", "labels"): _concatenate,
+    ("volumes", "labels"): _concatenate,
 }
 
 
@@ -214,7 +214,7 @@ def _rule_at(path: Keys) -> _Rule | None:
 
 
 def reset(tree: Any, paths: list[Keys]) -> None:
-    """Forget what a tree says at paths that a later file tagged `!reset` or `!override`."""
+    """Remove the values at paths that a later file tagged `!reset` or `!override`."""
     for path in paths:
         holder = tree
         for part in path[:-1]:
@@ -246,12 +246,12 @@ def _by_device_target(item: Any) -> object:
     return (parts[1] if len(parts) > 1 else parts[0]) if parts else None
 
 
-def _by_mount(folder: str) -> Callable[[Any], object]:
+def _by_mount(directory: str) -> Callable[[Any], object]:
     def key(item: Any) -> object:
         if isinstance(item, str):
-            return f"{folder}/{item}"
+            return f"{directory}/{item}"
         if isinstance(item, Map):
-            return item["target"] if "target" in item else f"{folder}/{item.get('source')}"
+            return item["target"] if "target" in item else f"{directory}/{item.get('source')}"
         return None
 
     return key
@@ -308,7 +308,7 @@ _NETWORK_LISTS: Final = (("labels",), ("ipam", "options"))
 
 
 def unify(tree: Map) -> None:
-    """Let later items of a list replace earlier ones that stand for the same thing."""
+    """Deduplicate lists: a later item replaces an earlier one with the same key."""
     services = tree.get("services")
     for service in services.values() if isinstance(services, Map) else ():
         if isinstance(service, Map):
@@ -316,38 +316,38 @@ def unify(tree: Map) -> None:
     networks = tree.get("networks")
     for network in networks.values() if isinstance(networks, Map) else ():
         for path in _NETWORK_LISTS:
-            _unify_at(network, path, _by_key)
+            _deduplicate_at(network, path, _by_key)
 
 
 def unify_service(service: Map) -> None:
-    """Do the same in one service."""
+    """Deduplicate the lists of one service."""
     for path, key in _SERVICE_LISTS.items():
         if path[0] in service:
-            _unify_at(service, path, key)
+            _deduplicate_at(service, path, key)
     networks = service.get("networks")
     for network in networks.values() if isinstance(networks, Map) else ():
         for name in _NETWORK_OF_SERVICE_LISTS:
-            _unify_at(network, (name,), _by_key)
+            _deduplicate_at(network, (name,), _by_key)
 
 
-def _unify_at(holder: Any, path: tuple[str, ...], key: Callable[[Any], object]) -> None:
+def _deduplicate_at(holder: Any, path: tuple[str, ...], key: Callable[[Any], object]) -> None:
     for part in path:
         holder = holder.get(part) if isinstance(holder, Map) else None
     if not isinstance(holder, Seq) or len(holder) < 2:
         return
-    places: dict[object, int] = {}
+    positions: dict[object, int] = {}
     items: list[Any] = []
     marks: list[Mark | None] = []
     for index, item in enumerate(holder):
         name = key(item)
         if isinstance(name, Map | Seq):
             name = None  # no name: the structural check refuses it
-        if name is not None and name in places:
-            items[places[name]] = item
-            marks[places[name]] = holder.marks[index]
+        if name is not None and name in positions:
+            items[positions[name]] = item
+            marks[positions[name]] = holder.marks[index]
             continue
         if name is not None:
-            places[name] = len(items)
+            positions[name] = len(items)
         items.append(item)
         marks.append(holder.marks[index])
     holder[:] = items

@@ -1,4 +1,4 @@
-"""Resolves relative paths from the folder of the file that names them."""
+"""Resolves relative paths against the directory of the Compose file that contains them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _REMOTE: Final = ("https://", "http://", "git://", "ssh://", "github.com/", "git
 
 
 def absolute(path: str, folder: str, home: str) -> str:
-    """Return a path as an absolute one; `~` is the home folder."""
+    """Return a path as an absolute one; `~` is the home directory."""
     if path.startswith("~"):
         return posixpath.normpath(posixpath.join(home, path[1:].lstrip("/")))
     if not path or path.startswith("/"):
@@ -23,8 +23,8 @@ def absolute(path: str, folder: str, home: str) -> str:
     return posixpath.normpath(posixpath.join(folder, path))
 
 
-def _mount_path(path: str, folder: str, home: str) -> str:
-    return path if is_windows_path(path) else absolute(path, folder, home) or folder
+def _mount_path(path: str, directory: str, home: str) -> str:
+    return path if is_windows_path(path) else absolute(path, directory, home) or directory
 
 
 def resolve_paths(session: Session, tree: Map, folder: str) -> None:
@@ -54,7 +54,7 @@ def _entries(tree: Any, section: str) -> list[tuple[str, Map]]:
     entries = tree.get(section)
     if not isinstance(entries, Map):
         return []
-    return [(name, each) for name, each in entries.items() if isinstance(each, Map)]
+    return [(name, entry) for name, entry in entries.items() if isinstance(entry, Map)]
 
 
 def resolve_service_paths(session: Session, service: Map, name: str, folder: str) -> None:
@@ -72,7 +72,7 @@ def resolve_service_paths(session: Session, service: Map, name: str, folder: str
     labels = service.get("label_file")
     if isinstance(labels, Seq):
         labels[:] = [
-            absolute(each, folder, home) if isinstance(each, str) else each for each in labels
+            absolute(label, folder, home) if isinstance(label, str) else label for label in labels
         ]
     extends = service.get("extends")
     if isinstance(extends, Map) and isinstance(extends.get("file"), str):
@@ -94,22 +94,22 @@ def resolve_service_paths(session: Session, service: Map, name: str, folder: str
                 problems.add(volume.mark, path, "a bind mount needs a source")
 
 
-def _resolve_build(build: Map, folder: str, home: str) -> None:
+def _resolve_build(build: Map, directory: str, home: str) -> None:
     if isinstance(build.get("context"), str):
-        build["context"] = _context(build["context"], folder, home)
+        build["context"] = _context(build["context"], directory, home)
     contexts = build.get("additional_contexts")
     if isinstance(contexts, Map):
         for name, context in contexts.items():
             if isinstance(context, str):
-                contexts[name] = _context(context, folder, home)
+                contexts[name] = _context(context, directory, home)
     ssh = build.get("ssh")
     if isinstance(ssh, Map):
         for name, path in ssh.items():
             if isinstance(path, str):
-                ssh[name] = _mount_path(path, folder, home)
+                ssh[name] = _mount_path(path, directory, home)
 
 
-def _context(context: str, folder: str, home: str) -> str:
+def _context(context: str, directory: str, home: str) -> str:
     if "://" in context or context.startswith(_REMOTE):
         return context
-    return absolute(context, folder, home)
+    return absolute(context, directory, home)

@@ -1,4 +1,4 @@
-"""Counts what a short file makes large by repetition, before any of it is written out."""
+"""Enforces size limits on content that a small Compose file multiplies, before expanding it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ENV_TOTAL_BYTES_MAX: Final = 268_435_456
 
 
 def count_repeats(session: Session, tree: Map, environment: Mapping[str, str]) -> None:
-    """Count variables that are only named, and the services that `pre_start` makes.
+    """Charge the size budget for inherited variables and for the services that `pre_start` adds.
 
     Raises:
         Refused: They make the project too large.

@@ -1,1 +1,1 @@
-"""Text to trees: YAML, env files and `${VARIABLES}`, with the place of every value."""
+"""Parses YAML, env files and `${VARIABLES}`, keeping the source position of every value."""

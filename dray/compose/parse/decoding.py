@@ -1,4 +1,4 @@
-"""Turns the bytes of a file into text."""
+"""Decodes a file's bytes as UTF-8 or UTF-16, reporting the position of invalid bytes."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from typing import Final
 __all__ = ["LINE_END", "NotText", "text_of"]
 
 LINE_END: Final = re.compile("\r\n|[\n\r\x85\u2028\u2029]")
-"""What ends a line for parsers of YAML, which count them."""
+"""The line endings that YAML parsers count."""
 
 # YAML knows both; PowerShell 5 writes UTF-16 by `>`.
-_MARKS: Final = ((codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
+_BYTE_ORDER_MARKS: Final = ((codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
 
 
 class NotText(Exception):
-    """Bytes that are no text; the message says so, and how.
+    """Bytes that cannot be decoded.
 
     Attributes:
         line: From 1, where.
@@ -36,7 +36,7 @@ def text_of(content: bytes) -> str:
     Raises:
         NotText: It is neither.
     """
-    encoding = next((name for mark, name in _MARKS if content.startswith(mark)), "utf-8")
+    encoding = next((name for mark, name in _BYTE_ORDER_MARKS if content.startswith(mark)), "utf-8")
     try:
         return content.decode(encoding).removeprefix("\ufeff")
     except UnicodeDecodeError as error:

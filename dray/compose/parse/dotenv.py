@@ -1,4 +1,4 @@
-"""Reads env files (`.env`, `env_file`, `label_file`).
+"""Parses env files (`.env`, `env_file`, `label_file`).
 
 `KEY=value`, `KEY: value`, `export KEY=value`, `KEY` alone (taken from the environment). Single
 quotes are literal; double quotes know escapes and variables and may span lines; unquoted values end
@@ -62,7 +62,7 @@ class BadEnvFile(Exception):
 
 @dataclass(slots=True)
 class EnvReport:
-    """What else parsing an env file has found.
+    """The warnings and the size growth from parsing an env file.
 
     Attributes:
         unset: Values that refer to a variable which is not set: line, key, and that variable's
@@ -131,11 +131,11 @@ class _Parser:
         self._counted = (0, 1)  # an offset and its line, so that lines are counted once
 
     def parse(self) -> EnvReport:
-        while self._to_statement():
+        while self._skip_to_statement():
             start = self._at
             key, is_inherited = self._key()
             if " " in key or "\xa0" in key:
-                raise self._bad("the variable's name contains a space", start)
+                raise self._error("the variable's name contains a space", start)
             if is_inherited:
                 value = self._lookup(key)
                 if value is not None:
@@ -150,10 +150,10 @@ class _Parser:
         self._counted = (at, line)
         return line
 
-    def _bad(self, message: str, at: int) -> BadEnvFile:
+    def _error(self, message: str, at: int) -> BadEnvFile:
         return BadEnvFile(self._line_of(at), message)
 
-    def _to_statement(self) -> bool:
+    def _skip_to_statement(self) -> bool:
         """Move to the next statement, past blanks and comments; False at the end."""
         text, length = self._text, len(self._text)
         while self._at < length:
@@ -189,7 +189,7 @@ class _Parser:
                 or character.isnumeric()
             ):
                 continue
-            raise self._bad(f"unexpected {character!r} in the variable's name", index)
+            raise self._error(f"unexpected {character!r} in the variable's name", index)
         # The last line, without a line break: a name alone.
         self._at = len(self._text)
         return self._text[start:].rstrip(), True
@@ -207,7 +207,7 @@ class _Parser:
             return self._expand(key, value, started)
         match = _QUOTED[quote].match(self._text, started)
         if match is None:
-            raise self._bad(f"the quoted value of {key[:80]} is not closed", started)
+            raise self._error(f"the quoted value of {key[:80]} is not closed", started)
         self._at = match.end()
         value = _BACKSLASH.sub(lambda pair: quote if pair[1] == quote else pair[0], match[1])
         return value if quote == "'" else self._expand(key, _ESCAPE.sub(_unescape, value), started)
@@ -215,22 +215,22 @@ class _Parser:
     def _expand(self, key: str, value: str, at: int) -> str:
         unset: set[str] = set()
         try:
-            expanded = substitute(value, self._find, unset)
+            expanded = substitute(value, self._find_variable, unset)
         except MissingVariable as error:
-            raise self._bad(f"required variable {error.name} is missing a value", at) from None
+            raise self._error(f"required variable {error.name} is missing a value", at) from None
         except BadTemplate as error:
             message = f"the value of {key[:80]} {error.cause}; put it in single quotes to keep it"
-            raise self._bad(message, at) from None
+            raise self._error(message, at) from None
         if unset:
             name = min(unset)
             shown = name if f"${{{name}}}" in value else ""
             self._report.unset.append((self._line_of(at), key, shown))
         self._report.growth += max(len(expanded) - len(value), 0)
         if self._report.growth > _GROWTH_MAX:
-            raise self._bad(f"variables add more than {_GROWTH_MAX:,} characters to the file", at)
+            raise self._error(f"variables add more than {_GROWTH_MAX:,} characters to the file", at)
         return expanded
 
-    def _find(self, name: str) -> str | None:
+    def _find_variable(self, name: str) -> str | None:
         value = self._lookup(name)
         return self._variables.get(name) if value is None else value
 

@@ -1,4 +1,4 @@
-"""Replaces `${NAME:-default}` and its variants, and types the result.
+"""Interpolates variables such as `${NAME:-default}`, and casts the results to their types.
 
 `$NAME`, `${NAME}`, and with an operator: `-` and `:-` (a default), `?` and `:?` (an error), `+` and
 `:+` (a replacement); with a colon an empty value counts as unset. Operands are interpolated in
@@ -31,12 +31,12 @@ RESULT_LENGTH_MAX: Final = 1_048_576  # characters of one value: as much as a wh
 
 _NAME = re.compile(r"[_a-zA-Z][_a-zA-Z0-9]*", re.ASCII)
 _FLOAT = re.compile(r"[-+]?(?:\.[0-9]+|[0-9]+\.?[0-9]*)(?:[eE][-+]?[0-9]{1,2})?", re.ASCII)
-_FLOAT_LENGTH_MAX: Final = 64  # characters; no honest number is longer
+_FLOAT_LENGTH_MAX: Final = 64  # characters; no valid number is longer
 _OPERATOR = re.compile(r":?[-+?]")
 
 
 class BadTemplate(Exception):
-    """A template cannot be replaced: malformed, or a required variable is missing.
+    """Interpolation failed: the syntax is malformed, or a required variable is missing.
 
     Attributes:
         message: What is wrong.
@@ -64,12 +64,12 @@ class MissingVariable(BadTemplate):
 
 
 def substitute(template: str, lookup: Lookup, unset: set[str] | None = None, depth: int = 0) -> str:
-    """Return a text with its variables replaced.
+    """Return a string with its variables replaced.
 
     Args:
         template: The text.
         lookup: Returns a variable's value, or None if it is not set.
-        unset: Gathers the names of variables that were replaced by nothing.
+        unset: Collects the names of unset variables, which expand to "".
         depth: How many operands this one is inside of.
 
     Raises:
@@ -83,7 +83,7 @@ def substitute(template: str, lookup: Lookup, unset: set[str] | None = None, dep
     length = position = 0
     while (dollar := template.find("$", position)) >= 0:
         parts.append(template[position:dollar])
-        text, position = _variable(template, dollar, lookup, unset, depth)
+        text, position = _expand_variable(template, dollar, lookup, unset, depth)
         parts.append(text)
         length += len(text)
         if length > RESULT_LENGTH_MAX:
@@ -92,7 +92,7 @@ def substitute(template: str, lookup: Lookup, unset: set[str] | None = None, dep
     return "".join(parts)
 
 
-def _variable(
+def _expand_variable(
     template: str, dollar: int, lookup: Lookup, unset: set[str] | None, depth: int
 ) -> tuple[str, int]:
     """Return what the text at a dollar sign becomes, and where it ends."""
@@ -101,7 +101,7 @@ def _variable(
     if following == "$":
         return "$", start + 1
     if following == "{":
-        return _braced(template, start + 1, lookup, unset, depth)
+        return _expand_braced(template, start + 1, lookup, unset, depth)
     name = _NAME.match(template, start)
     if name is None:
         return "$", start
@@ -111,7 +111,7 @@ def _variable(
     return value or "", name.end()
 
 
-def _braced(
+def _expand_braced(
     template: str, start: int, lookup: Lookup, unset: set[str] | None, depth: int
 ) -> tuple[str, int]:
     bad = BadTemplate("contains a malformed variable", "write $$ for a dollar sign", template)
@@ -125,7 +125,7 @@ def _braced(
             unset.add(name)
         return value or "", position + 1
     operator = _OPERATOR.match(template, position)
-    end = _closing(template, start) if operator else -1
+    end = _find_closing_brace(template, start) if operator else -1
     if operator is None or end < 0:
         raise bad
     operand = template[operator.end() : end]
@@ -141,7 +141,7 @@ def _braced(
     raise MissingVariable(name, text)
 
 
-def _closing(template: str, start: int) -> int:
+def _find_closing_brace(template: str, start: int) -> int:
     """Return the index of the brace that closes the one before `start`, on the same line.
 
     Braces inside are counted; if they do not balance, the last one of the line closes.
@@ -160,7 +160,7 @@ def _closing(template: str, start: int) -> int:
 
 
 def boolean_of(text: str) -> bool | None:
-    """Return the boolean that a text stands for where Compose expects one, or None."""
+    """Return the boolean that a string stands for where Compose expects one, or None."""
     lowered = text.lower()
     if lowered in ("true", "y", "yes", "on"):
         return True
@@ -170,14 +170,14 @@ def boolean_of(text: str) -> bool | None:
 
 
 def integer_of(text: str) -> int | None:
-    """Return the whole number of 64 bits that a text is in decimal, or None."""
+    """Return the integer of 64 bits that a string is in decimal, or None."""
     if re.fullmatch(r"[+-]?[0-9]{1,19}", text, re.ASCII) and -(2**63) <= int(text) < 2**63:
         return int(text)
     return None
 
 
 def float_of(text: str) -> float | None:
-    """Return the finite number that a text is in decimal, or None."""
+    """Return the finite number that a string is in decimal, or None."""
     return float(text) if _FLOAT.fullmatch(text) and len(text) <= _FLOAT_LENGTH_MAX else None
 
 
@@ -230,7 +230,7 @@ def _cast_tree() -> _Casts:
 _CASTS: Final = _cast_tree()
 
 
-class _Walk:
+class _Interpolator:
     """One pass over a file's tree."""
 
     def __init__(
@@ -272,12 +272,12 @@ class _Walk:
         cast, expected = _EXPECTED[kind]
         value = cast(text)
         if value is None:
-            self._problems.add(mark, path, f"{_short(text)!r} is not {expected}")
+            self._problems.add(mark, path, f"{_truncate(text)!r} is not {expected}")
             return text
         return value
 
 
-def _short(text: str) -> str:
+def _truncate(text: str) -> str:
     return text if len(text) <= 40 else text[:40] + "…"
 
 
@@ -289,7 +289,7 @@ def interpolate_tree(
     Args:
         tree: A file's content; changed in place. Keys are never touched.
         lookup: Returns the value of a variable that is used at a place; None if it is not set.
-        problems: Gathers malformed templates, missing variables and failed casts.
-        unset: Gathers variables without a value or default, and where they were used first.
+        problems: Collects malformed templates, missing variables and failed casts.
+        unset: Collects variables without a value or default, and where they were used first.
     """
-    _Walk(lookup, problems, unset).visit(tree, (), _CASTS)
+    _Interpolator(lookup, problems, unset).visit(tree, (), _CASTS)

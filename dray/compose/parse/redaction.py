@@ -1,7 +1,7 @@
-"""Keeps the values of env files and secrets out of problems, which end up in CI logs.
+"""Redacts secrets and env file values from error messages, which end up in CI logs.
 
-Messages quote what is wrong, after interpolation. So each place remembers the confidential
-variables that went into it, and a problem at that place shows `${NAME}` for their values.
+Messages quote the invalid value after interpolation. So the confidential variables used at each
+position are recorded, and a problem at that position shows `${NAME}` instead of their values.
 """
 
 from __future__ import annotations

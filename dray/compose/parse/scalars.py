@@ -1,7 +1,7 @@
-"""Types unquoted YAML scalars as Compose does.
+"""Resolves unquoted YAML scalars to their types, as Docker Compose does.
 
-YAML 1.2's core schema with two older habits: a leading 0 means octal, and underscores may group
-digits. yes, no, on and off are text, and so are dates.
+It uses YAML 1.2's core schema with two YAML 1.1 rules: a leading 0 means octal, and underscores may
+group digits. yes, no, on, off and dates are strings.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final
 
 __all__ = ["float_text", "resolve", "resolve_tagged", "scalar_text"]
 
-_WORDS: Final[dict[str, bool | float | None]] = {
+_KEYWORDS: Final[dict[str, bool | float | None]] = {
     "true": True,
     "True": True,
     "TRUE": True,
@@ -50,8 +50,8 @@ _PLAIN_EXPONENT_MAX: Final = 6  # from 1e+06 on a float is written with an expon
 
 def resolve(text: str) -> str | int | float | bool | None:
     """Return what an unquoted scalar without a tag stands for."""
-    if text in _WORDS:
-        return _WORDS[text]
+    if text in _KEYWORDS:
+        return _KEYWORDS[text]
     if text[0] not in _NUMBER_STARTS or len(text) > _DIGITS_MAX:
         return text
     digits = text.replace("_", "") if text[0] != "." else text
@@ -96,7 +96,7 @@ def resolve_tagged(tag: str, text: str) -> str | int | float | bool | None:
 
 
 def scalar_text(value: object) -> str:
-    """Return a scalar as the text that it becomes where Compose wants text."""
+    """Format a scalar as Docker Compose does where it expects a string."""
     if isinstance(value, str):
         return value
     if value is True:
@@ -111,7 +111,7 @@ def scalar_text(value: object) -> str:
 
 
 def float_text(value: float) -> str:
-    """Return a float as the official tool writes it: shortest, with an exponent from 1e+06 on."""
+    """Return a float as Docker Compose writes it: shortest, with an exponent from 1e+06 on."""
     if math.isnan(value):
         return "NaN"
     if math.isinf(value):

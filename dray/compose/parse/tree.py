@@ -1,7 +1,7 @@
-"""Mappings and lists that remember where each value was written.
+"""Defines mappings and lists that record source positions, and the collector of load problems.
 
-Mappings and lists are plain ones with a side table of marks: (file, line, column), counted from 1.
-They equal plain dicts and lists, and turn into JSON like them.
+`Map` and `Seq` are a dict and a list with a side table of marks: (file, line, column), counted from
+1. They compare and serialise like plain dicts and lists.
 """
 
 from __future__ import annotations
@@ -100,20 +100,20 @@ class Seq(list[Any]):
 
 
 class Problems:
-    """Gathers what is wrong, each problem once, and remembers what was refused.
+    """Collects deduplicated problems, and tracks which values were rejected.
 
-    A stage adds what it finds and goes on; `settle` then takes what it refused out of the tree, so
-    that later stages see only what is sound. What is missing because of that is no problem of its
-    own: before a stage says that something is missing, it asks `is_lost`.
+    Each stage adds its problems and continues; `settle` then prunes the rejected values from the
+    tree, so that later stages see only valid ones. To avoid follow-on errors, a stage checks
+    `is_lost` before it reports something as missing.
     """
 
     def __init__(self) -> None:
         """Start with none."""
         self._found: dict[tuple[object, str], Problem] = {}
         self._is_full = False
-        self._fresh: list[Keys] = []  # refused, and still in the tree
-        self._lost: set[Keys] = set()
-        self._doubts: set[Keys] = set()
+        self._unpruned: list[Keys] = []  # refused, and still in the tree
+        self._rejected: set[Keys] = set()
+        self._incomplete: set[Keys] = set()
         self._gaps: dict[Keys, list[int]] = {}  # indexes that were taken out of a list
 
     def __bool__(self) -> bool:
@@ -145,8 +145,8 @@ class Problems:
             Refused: There are too many now.
         """
         where = Position(*mark) if mark else None
-        text = path if isinstance(path, str) else dotted(self._original(path))
-        # What an alias or `extends` repeats is written once, and told once.
+        text = path if isinstance(path, str) else dotted(self._original_path(path))
+        # A value repeated by an alias or `extends` is reported once.
         self._found.setdefault((where or text, message), Problem(where, text, message, hint))
         if node is None and not isinstance(path, str):
             node = path
@@ -158,53 +158,55 @@ class Problems:
 
     @property
     def unsettled(self) -> int:
-        """How many refusals `settle` has not seen yet."""
-        return len(self._fresh)
+        """The number of rejected values that `settle` has not pruned yet."""
+        return len(self._unpruned)
 
     def refuse(self, path: Keys) -> None:
         """Refuse what is at a path without a problem of its own."""
-        self._fresh.append(path)
-        self._lost.add(self._original(path))
-        if len(self._fresh) > _REFUSED_MAX or len(self._lost) > _REFUSED_MAX:
+        self._unpruned.append(path)
+        self._rejected.add(self._original_path(path))
+        if len(self._unpruned) > _REFUSED_MAX or len(self._rejected) > _REFUSED_MAX:
             self._is_full = True
 
     def doubt(self, path: Keys) -> None:
-        """Note that what is at a path is not known whole: nothing of it is told to be missing."""
-        self._doubts.add(self._original(path))
+        """Mark a path as possibly incomplete, so that nothing below it is reported as missing."""
+        self._incomplete.add(self._original_path(path))
 
     def is_refused(self, path: Keys) -> bool:
-        """Return whether what is at a path, or around it, was refused."""
-        return bool(self._lost) and not self._lost.isdisjoint(_starts(self._original(path)))
+        """Return whether a path or one of its ancestors was rejected."""
+        return bool(self._rejected) and not self._rejected.isdisjoint(
+            _prefixes(self._original_path(path))
+        )
 
     def is_lost(self, path: Keys) -> bool:
-        """Return whether what is at a path, or around it, was refused or is not known whole."""
+        """Return whether a path or one of its ancestors was rejected or is incomplete."""
         if not self._found:
-            return False  # without a problem nothing is lost: a doubt alone excuses nothing
-        starts = _starts(self._original(path))
-        return not (self._lost.isdisjoint(starts) and self._doubts.isdisjoint(starts))
+            return False  # incompleteness counts only once there is a problem
+        starts = _prefixes(self._original_path(path))
+        return not (self._rejected.isdisjoint(starts) and self._incomplete.isdisjoint(starts))
 
     def is_whole(self, path: Keys) -> bool:
-        """Return whether nothing at a path, around it or below it was refused."""
-        original = self._original(path)
+        """Return whether nothing at, above or below a path was rejected."""
+        original = self._original_path(path)
         length = len(original)
-        is_below = any(each[:length] == original for each in self._lost)
+        is_below = any(lost[:length] == original for lost in self._rejected)
         return not is_below and not self.is_refused(path)
 
     def settle(self, tree: Map, *, is_other: bool = False) -> bool:
-        """Take what was refused since the last time out of a tree; return whether that was any.
+        """Prune newly rejected values from a tree; return whether there were any.
 
         Args:
             tree: What the paths lead through.
             is_other: Forget the paths afterwards: they are those of a file that is only read to
                 extend its services.
         """
-        if not self._fresh:
+        if not self._unpruned:
             return False
-        paths = sorted(set(self._fresh), key=_from_the_end, reverse=True)
-        originals = {path: self._original(path) for path in paths}
-        self._fresh.clear()
+        paths = sorted(set(self._unpruned), key=_removal_order, reverse=True)
+        originals = {path: self._original_path(path) for path in paths}
+        self._unpruned.clear()
         for path in paths:
-            holder = _holder(tree, path)
+            holder = _parent_of(tree, path)
             last = path[-1]
             if isinstance(holder, Map) and isinstance(last, str):
                 holder.drop(last)
@@ -214,10 +216,10 @@ class Problems:
                 if not is_other:
                     insort(self._gaps.setdefault(original[:-1], []), int(original[-1]))
         if is_other:
-            self._lost.difference_update(originals.values())
+            self._rejected.difference_update(originals.values())
         return True
 
-    def _original(self, path: Keys) -> Keys:
+    def _original_path(self, path: Keys) -> Keys:
         """Return a path with the indexes that items had before others were taken out."""
         if not self._gaps:
             return path
@@ -230,17 +232,17 @@ class Problems:
         return original
 
     def add_later(self, found: Iterable[Problem]) -> None:
-        """Record what was found in a settled tree, but for what follows from a refusal."""
+        """Add problems found in a pruned tree, except those that follow from a rejection."""
         gaps = {dotted(path): indexes for path, indexes in self._gaps.items()}
-        holders = {dotted(path[:end]) for path in self._lost for end in range(3, len(path))}
-        refused = {dotted(path) for path in self._lost}
-        for each in found:
-            path = _reindexed(each.path, gaps)
+        holders = {dotted(path[:end]) for path in self._rejected for end in range(3, len(path))}
+        refused = {dotted(path) for path in self._rejected}
+        for problem in found:
+            path = _with_original_indexes(problem.path, gaps)
             starts = {path[: match.start()] for match in _STEP.finditer(path)}
             if path in holders or path in refused or not refused.isdisjoint(starts):
                 continue
-            told = replace(each, path=path)
-            self._found.setdefault((each.position or path, each.message), told)
+            reindexed = replace(problem, path=path)
+            self._found.setdefault((problem.position or path, problem.message), reindexed)
 
     def sorted(self) -> tuple[Problem, ...]:
         """Return them by position; those without one first, and a last one if loading ended."""
@@ -248,11 +250,11 @@ class Problems:
 
 
 class Refused(Exception):
-    """Loading cannot go on; the problems are in `Problems`. Caught where loading starts."""
+    """Aborts loading; the problems are in `Problems`. Caught where loading starts."""
 
 
 class Unread(Refused):
-    """A file cannot be read, and why is in `Problems`; what needs it cannot go on."""
+    """A file cannot be read; the reason is in `Problems`."""
 
 
 def in_order(found: Iterable[Problem], *, is_full: bool = False) -> tuple[Problem, ...]:
@@ -265,11 +267,11 @@ def in_order(found: Iterable[Problem], *, is_full: bool = False) -> tuple[Proble
     return tuple(problems)
 
 
-def _starts(path: Keys) -> set[Keys]:
+def _prefixes(path: Keys) -> set[Keys]:
     return {path[:length] for length in range(1, len(path) + 1)}
 
 
-def _reindexed(path: str, gaps: Mapping[str, list[int]]) -> str:
+def _with_original_indexes(path: str, gaps: Mapping[str, list[int]]) -> str:
     """Return a written path with the indexes that items had before others were taken out."""
     if not gaps or "[" not in path:
         return path
@@ -284,11 +286,11 @@ def _reindexed(path: str, gaps: Mapping[str, list[int]]) -> str:
     return original
 
 
-def _from_the_end(path: Keys) -> tuple[tuple[bool, str | int], ...]:
+def _removal_order(path: Keys) -> tuple[tuple[bool, str | int], ...]:
     return tuple((isinstance(part, int), part) for part in path)
 
 
-def _holder(tree: Any, path: Keys) -> Any:
+def _parent_of(tree: Any, path: Keys) -> Any:
     """Return what holds the value at a path, or None."""
     for part in path[:-1]:
         is_there = (isinstance(tree, Map) and part in tree) or (
@@ -306,7 +308,7 @@ def _order(problem: Problem) -> tuple[bool, str, int, int, str]:
 
 
 def dotted(path: Keys) -> str:
-    """Return a path of keys as people write it: services.web.ports[0]."""
+    """Format a key path: services.web.ports[0]."""
     text = ""
     for part in path:
         if isinstance(part, int):
@@ -343,7 +345,7 @@ def size_of(value: Any) -> int:
 
 
 def length_of(value: Any) -> int:
-    """Return how many characters the texts of a tree have."""
+    """Return how many characters the strings of a tree have."""
     if isinstance(value, Map):
         return sum(len(key) + length_of(inner) for key, inner in value.items())
     if isinstance(value, Seq):
@@ -358,8 +360,8 @@ def mark_at(tree: Any, path: Keys) -> Mark | None:
         if isinstance(tree, Map) and isinstance(part, str) and part in tree:
             # A person looks for a mapping or list at its key, for anything else at the value.
             is_holder = isinstance(tree[part], Map | Seq)
-            own = tree.key_mark(part) if is_holder else tree.mark_of(part)
-            mark = own or mark
+            child_mark = tree.key_mark(part) if is_holder else tree.mark_of(part)
+            mark = child_mark or mark
         elif isinstance(tree, Seq) and isinstance(part, int) and 0 <= part < len(tree):
             mark = tree.marks[part] or mark
         else:
@@ -378,7 +380,7 @@ def plain(value: Any) -> Any:
 
 
 def set_marks(value: Any, mark: Mark | None) -> Any:
-    """Return plain dicts and lists as marked ones, all written at `mark`."""
+    """Convert plain dicts and lists to `Map` and `Seq`, all with the position `mark`."""
     if isinstance(value, dict):
         result = Map(mark)
         for key, inner in value.items():

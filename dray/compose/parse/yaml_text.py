@@ -1,6 +1,6 @@
-"""Parses YAML text into trees with positions, within bounds.
+"""Parses YAML into trees with source positions, with limits on size and depth.
 
-Events of libyaml (or of its pure Python twin) are composed here and not by PyYAML, whose composer
+Parser events from libyaml (or the pure Python parser) are composed here, because PyYAML's composer
 overflows the stack on deep nesting, keeps the last of duplicate keys, and mangles dates.
 """
 
@@ -68,7 +68,7 @@ class _Tagged:
 
 
 class Budget:
-    """Counts what all files of a project hold, with aliases and `extends` written out."""
+    """The size budget of a project: values and characters, with aliases and `extends` expanded."""
 
     def __init__(self) -> None:
         """Start with nothing spent."""
@@ -136,8 +136,8 @@ def _untag(value: Any, path: Keys, resets: list[Keys]) -> Any:
     return value
 
 
-def _cause(problem: str, lines: list[str], mark: Mark) -> tuple[str, str]:
-    """Return what is wrong in a file's words, and what to do; empty: YAML's own words must do.
+def _explain_yaml_error(problem: str, lines: list[str], mark: Mark) -> tuple[str, str]:
+    """Return a plain message and hint for a YAML error; empty if the parser's own must do.
 
     Args:
         problem: What the parser says.
@@ -198,7 +198,7 @@ class _Composer:
             place = next(filter(None, reversed(marks) if is_open else marks), None)
             mark = (self._path, place.line + 1, place.column + 1) if place else (self._path, 1, 1)
             context = f" {error.context}" if error.context else ""
-            cause, hint = _cause(error.problem or "", LINE_END.split(text), mark)
+            cause, hint = _explain_yaml_error(error.problem or "", LINE_END.split(text), mark)
             message = cause or f"is not YAML: {error.problem}{context}"
             self._problems.add(mark, "", message, hint)
         raise Refused
@@ -340,7 +340,7 @@ class _Composer:
 
     def _merge_sources(self, event: Any, value: Any) -> list[Map]:
         candidates = value if isinstance(value, Seq) else [value]
-        for each in candidates:
-            if not isinstance(each, Map):
+        for candidate in candidates:
+            if not isinstance(candidate, Map):
                 raise self._refuse(event, "<< can only merge a mapping or a list of mappings")
         return list(candidates)

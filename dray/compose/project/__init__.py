@@ -1,4 +1,4 @@
-"""From the canonical config to what the cluster is asked for: `to_project`."""
+"""Converts a canonical Compose config to a `ProjectSpec`, through `to_project`."""
 
 from typing import TYPE_CHECKING
 

@@ -1,4 +1,4 @@
-"""Adds file and line to contradictions that the shared checks find."""
+"""Runs the shared project validation, and maps each finding to its file and line."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from dray.names import pre_start_name
 
 __all__ = ["CONTENTS_MAX", "REPLICAS_MAX", "SERVICES_MAX", "check_project"]
 
-# What every cluster refuses; a test holds them against the scheduler's.
+# The scheduler's limits; a test checks that they match.
 REPLICAS_MAX: Final = 100_000
 CONTENTS_MAX: Final = 1_000  # configs and secrets
 SERVICES_MAX: Final = 10_000
 
 
 def check_project(root: Place, project: ProjectSpec) -> None:
-    """Note every contradiction within and between the services, at its place.
+    """Record every contradiction within and between the services, with its position.
 
-    What a step of `pre_start` has from its service is said of the service alone.
+    A problem that a `pre_start` step inherits from its service is reported only for the service.
     """
     _check_limits(root, project)
     ports = {service.name: len(service.ports) for service in project.services}
@@ -40,15 +40,15 @@ def check_project(root: Place, project: ProjectSpec) -> None:
         for service in project.services
         if service.dray.ingress
     }
-    told: set[tuple[object, ...]] = set()
+    reported: set[tuple[object, ...]] = set()
     everything = contradictions(project, list(ports))
-    for found in takewhile(lambda _: not root.sheet.is_full, everything):
-        path: tuple[str | int, ...] = found.path
+    for refusal in takewhile(lambda _: not root.sheet.is_full, everything):
+        path: tuple[str | int, ...] = refusal.path
         if path[0] == "services" and (step_path := steps.get(str(path[1]))) is not None:
-            if (step_path[1], *path[2:], found.message) in told:
+            if (step_path[1], *path[2:], refusal.message) in reported:
                 continue
             path = step_path
-        told.add((*path[1:], found.message))
+        reported.add((*path[1:], refusal.message))
         place = root
         if path[2:4] == (KEY, "ingress"):  # or Uncloud's key, which stands for the same
             assert isinstance(path[4], int)
@@ -59,10 +59,10 @@ def check_project(root: Place, project: ProjectSpec) -> None:
                 continue
             items = place.items()
             # A range is one line of the file and several ports: then all of the list is named.
-            is_whole = place.name != "ports" or len(items) == ports[str(found.path[1])]
+            is_whole = place.name != "ports" or len(items) == ports[str(refusal.path[1])]
             place = items[step] if is_whole and step < len(items) else place
-        note = place.problem if found.is_mistake else place.fault
-        note(found.message, found.hint)
+        note = place.problem if refusal.is_mistake else place.fault
+        note(refusal.message, refusal.hint)
 
 
 def _check_limits(root: Place, project: ProjectSpec) -> None:

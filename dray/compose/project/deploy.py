@@ -1,4 +1,4 @@
-"""Converts `deploy:`: replicas, placement, restarts and updates."""
+"""Converts a service's `deploy:` section: replicas, placement, restart and update policies."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ _ENDPOINT_MODES: Final = {
     "vip": EndpointMode.VIP,
     "dnsrr": EndpointMode.DNSRR,
 }
-_OLDER_CONDITIONS: Final = {
+_LEGACY_CONDITIONS: Final = {
     "no": RestartCondition.NONE,
     "always": RestartCondition.ANY,
     "on-failure": RestartCondition.ON_FAILURE,
@@ -57,7 +57,7 @@ _OLDER_CONDITIONS: Final = {
 _CONDITIONS: Final = {  # `docker compose` takes the older words here, too
     "any": RestartCondition.ANY,
     "none": RestartCondition.NONE,
-    **_OLDER_CONDITIONS,
+    **_LEGACY_CONDITIONS,
 }
 _ACTIONS: Final = {
     "": FailureAction.PAUSE,
@@ -71,7 +71,7 @@ _ORDERS: Final = {
     "start-first": UpdateOrder.START_FIRST,
 }
 _CONSTRAINT: Final = re.compile(r"([^\s=!]+)\s*(==|!=)\s*(.*)")
-_MISSPELT: Final = {  # beginnings of keys, and what was meant
+_MISSPELT: Final = {  # common misspellings of prefixes, and their corrections
     "node.label.": NODE_LABELS,
     "labels.": NODE_LABELS,
     "label.": NODE_LABELS,
@@ -89,29 +89,29 @@ def mode(
     """Return how the tasks of a service are counted.
 
     Args:
-        service: Its place.
+        service: The service's entry.
         is_scheduled: `x-dray` says when it runs: it is a job.
         awaited_by: The service that waits for it to complete: it is a job, too. "": none does.
         labelled: How many tasks a run has by the labels of swarm-cronjob, whose services are not
             written as jobs; None: it has none of them.
     """
     place = service.at("deploy", "mode")
-    told = place.text() or ("replicated-job" if is_scheduled or awaited_by else "replicated")
-    kind = _MODES.get(told)
+    text = place.text() or ("replicated-job" if is_scheduled or awaited_by else "replicated")
+    kind = _MODES.get(text)
     if kind is None:
-        place.fault(f"{told!r} is not a mode", f"write {', '.join(_MODES)}")
+        place.fault(f"{text!r} is not a mode", f"write {', '.join(_MODES)}")
         kind = ServiceModeKind.REPLICATED
     if labelled is not None or awaited_by:
         kind = _AS_JOBS.get(kind, kind)
     if is_scheduled and kind not in JOB_KINDS:
         place.fault(
-            f"a service with x-dray.schedule is a job, not {told}", "write mode: replicated-job"
+            f"a service with x-dray.schedule is a job, not {text}", "write mode: replicated-job"
         )
     replicas = _replicas(service)
     if kind in GLOBAL_KINDS:
         if replicas is not None:
             _replicas_place(service).fault(
-                f"a {told} service runs one task on every node, and takes no number of replicas",
+                f"a {text} service runs one task on every node, and takes no number of replicas",
                 "remove replicas, or write mode: replicated",
             )
         return ServiceMode(kind, replicas=0)
@@ -136,11 +136,11 @@ def _replicas(service: Place) -> int | None:
 
 
 def endpoint_mode(place: Place) -> EndpointMode:
-    """Return what the service's name answers."""
-    told = place.text()
-    if told not in _ENDPOINT_MODES:
-        place.fault(f"{told!r} is not an endpoint mode", "write vip or dnsrr")
-    return _ENDPOINT_MODES.get(told, EndpointMode.VIP)
+    """Return the endpoint mode: a virtual IP or DNS round-robin."""
+    text = place.text()
+    if text not in _ENDPOINT_MODES:
+        place.fault(f"{text!r} is not an endpoint mode", "write vip or dnsrr")
+    return _ENDPOINT_MODES.get(text, EndpointMode.VIP)
 
 
 # ---- where --------------------------------------------------------------------------------------
@@ -156,24 +156,24 @@ def placement(service: Place) -> Placement:
     if replicas_max < 0:
         per_node.fault(f"{replicas_max} is not a number of replicas", "0 means no limit")
     return Placement(
-        constraints=tuple(each for each in constraints if each is not None),
-        spread_over=tuple(each for each in spread if each),
+        constraints=tuple(constraint for constraint in constraints if constraint is not None),
+        spread_over=tuple(attribute for attribute in spread if attribute),
         replicas_per_node_max=max(replicas_max, 0),
     )
 
 
 def _constraint(place: Place) -> PlacementConstraint | None:
-    told = place.text()
-    match = _CONSTRAINT.fullmatch(told.strip())
+    text = place.text()
+    match = _CONSTRAINT.fullmatch(text.strip())
     if match is None:
-        place.fault(f"{told!r} is not a constraint", "write it as node.labels.disk == ssd")
+        place.fault(f"{text!r} is not a constraint", "write it as node.labels.disk == ssd")
         return None
     key, sign, value = match.groups()
     name = _attribute(place, key)
     if not name:
         return None
     if not value:
-        place.fault(f"{told!r} has no value to compare with", f"write it as {key} {sign} value")
+        place.fault(f"{text!r} has no value to compare with", f"write it as {key} {sign} value")
         return None
     if name == "node.ip" and subnet_of(value) is None:
         place.fault(f"{value!r} is not an address", "write one, or a subnet such as 10.0.0.0/24")
@@ -215,19 +215,19 @@ def restart(
     is_scheduled: bool = False,
     awaited_by: str = "",
 ) -> RestartPolicy:
-    """Return the restart rule: `deploy.restart_policy`, else `restart`, else a default.
+    """Return the restart policy: `deploy.restart_policy`, else `restart`, else a default.
 
-    That is Swarm's for a stack, `docker compose`'s for other files: no restart. A scheduled job
-    tries again at its next tick.
+    The default is Swarm's for a stack, and `docker compose`'s (no restart) for other files. A
+    scheduled job is not restarted; it runs again at its next scheduled time.
 
     Args:
-        service: Its place.
-        is_job: Its tasks end by themselves.
+        service: The service's entry.
+        is_job: Its tasks run to completion.
         is_stack: The project has a `deploy:` somewhere.
         is_scheduled: It is a job that runs by the clock or by hand.
         awaited_by: The service that waits for it to complete; "": none does.
     """
-    older = _older_restart(service.at("restart"))
+    older = _legacy_restart(service.at("restart"))
     place = service.at("deploy", "restart_policy")
     default = RestartCondition.ANY if is_stack and not is_job else RestartCondition.NONE
     default = RestartCondition.ON_FAILURE if is_job and not is_scheduled else default
@@ -242,20 +242,20 @@ def restart(
         )
     endless = (RestartCondition.ANY, RestartCondition.UNLESS_STOPPED)
     if is_job and policy.condition in endless:
-        told = place.at("condition") if place.is_given else service.at("restart")
+        source = place.at("condition") if place.is_given else service.at("restart")
         why = f", and {awaited_by} waits for this one to complete" if awaited_by else ""
-        told.ignore(f"a job runs again only after a failure{why}")
+        source.ignore(f"a job runs again only after a failure{why}")
         policy = replace(policy, condition=RestartCondition.ON_FAILURE)
     return policy
 
 
 def _condition(place: Place, default: RestartCondition) -> RestartCondition:
-    told = place.text()
-    if not told:
+    text = place.text()
+    if not text:
         return default
-    if told not in _CONDITIONS:
-        place.fault(f"{told!r} is not a condition", "write any, on-failure or none")
-    return _CONDITIONS.get(told, default)
+    if text not in _CONDITIONS:
+        place.fault(f"{text!r} is not a condition", "write any, on-failure or none")
+    return _CONDITIONS.get(text, default)
 
 
 def _attempts(place: Place) -> int | None:
@@ -266,17 +266,17 @@ def _attempts(place: Place) -> int | None:
     return attempts
 
 
-def _older_restart(place: Place) -> RestartPolicy | None:
-    told = "no" if place.value is False else place.text()
-    if not told:
+def _legacy_restart(place: Place) -> RestartPolicy | None:
+    text = "no" if place.value is False else place.text()
+    if not text:
         place.mark()
         return None
-    word, colon, count = told.partition(":")
-    condition = _OLDER_CONDITIONS.get(word)
+    word, colon, count = text.partition(":")
+    condition = _LEGACY_CONDITIONS.get(word)
     is_count = count.isascii() and count.isdecimal() and len(count) <= 9
     if condition is None or (colon and not (word == "on-failure" and is_count)):
         place.fault(
-            f"{told!r} is not a restart policy",
+            f"{text!r} is not a restart policy",
             "write no, always, on-failure[:3] or unless-stopped",
         )
         return None

@@ -1,4 +1,4 @@
-"""Converts volumes, configs and secrets."""
+"""Converts the top-level `volumes`, `configs` and `secrets` of a project to the model."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ def volume(key: str, place: Place, project: str) -> VolumeSpec:
 
 
 def is_left_out(place: Place) -> bool:
-    """Return whether a config or secret that no service uses has no content, and say so.
+    """Return whether an unused config or secret has no content, and record a warning if so.
 
-    Its service may be off, and whoever never turns that on has no file for it.
+    Its service may be in an inactive profile, whose files need not exist.
     """
-    told = [key for key in _SOURCES if place.at(key).is_given]
-    is_there = place.sheet.view.contents.get(place.path) is not None or "content" in told
-    if not told or is_there or is_external(place):
+    sources = [key for key in _SOURCES if place.at(key).is_given]
+    is_there = place.sheet.view.contents.get(place.path) is not None or "content" in sources
+    if not sources or is_there or is_external(place):
         return False
     place.mark()
-    place.at(told[0]).ignore(f"no service uses it, and {_missing(place, told)[0]}")
+    place.at(sources[0]).ignore(f"no service uses it, and {_describe_missing(place, sources)[0]}")
     return True
 
 
@@ -68,7 +68,7 @@ def secret(key: str, place: Place, project: str) -> SecretSpec:
 
 def _content(what: str, place: Place) -> bytes:
     """Return the content that the loader has read; what it could not read is a fault."""
-    told = [key for key in _SOURCES if place.at(key).is_given]
+    sources = [key for key in _SOURCES if place.at(key).is_given]
     for key in _SOURCES:
         place.at(key).text()
     if is_external(place) or (what == "secret" and place.at("driver").is_given):
@@ -77,7 +77,7 @@ def _content(what: str, place: Place) -> bytes:
     if content is None:
         content = _inline(place.at("content"))
     if content is None:
-        place.at(*told[:1]).fault(*_missing(place, told))
+        place.at(*sources[:1]).fault(*_describe_missing(place, sources))
         return b""
     if len(content) > FILE_BYTES_MAX:
         place.fault(f"the {what} has {len(content)} bytes; the limit is {FILE_BYTES_MAX}")
@@ -89,17 +89,17 @@ def _inline(place: Place) -> bytes | None:
     return place.text().encode() if place.is_given else None
 
 
-def _missing(place: Place, told: list[str]) -> tuple[str, str]:
-    if not told:
+def _describe_missing(place: Place, sources: list[str]) -> tuple[str, str]:
+    if not sources:
         return "has no content", "add file:, environment: or content:, or external: true"
-    named = place.at(told[0]).text()
-    if told[0] == "environment":
+    named = place.at(sources[0]).text()
+    if sources[0] == "environment":
         return f"the variable {named} is not set", f"set {named} in the environment of dray"
     return f"there is no file {named}", "create it, or name another one"
 
 
 def _template_driver(place: Place) -> str:
-    told = place.text()
-    if told not in ("", "golang"):
-        place.fault(f"{told!r} is not a template driver", "write golang")
-    return told
+    text = place.text()
+    if text not in ("", "golang"):
+        place.fault(f"{text!r} is not a template driver", "write golang")
+    return text

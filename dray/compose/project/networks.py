@@ -1,4 +1,4 @@
-"""Converts networks, their attachments and published ports."""
+"""Converts Compose networks, network attachments and published ports to the model."""
 
 from __future__ import annotations
 
@@ -63,18 +63,18 @@ def _int32(place: Place) -> int:
 
 
 def network_mode(service: Place) -> tuple[NetworkMode, str]:
-    """Return which network stack a service gets, and who lends it."""
+    """Return a service's network mode, and the service or container that it shares with."""
     place = service.at("network_mode")
-    told = place.text()
-    kind, _, target = told.partition(":")
+    text = place.text()
+    kind, _, target = text.partition(":")
     if kind in ("service", "container"):
         if not target:
-            place.fault(f"{told!r} has no {kind}")
+            place.fault(f"{text!r} has no {kind}")
         mode = NetworkMode.SERVICE if kind == "service" else NetworkMode.CONTAINER
         return mode, target
-    if told == "host":
+    if text == "host":
         return NetworkMode.HOST, ""
-    if told == "none":
+    if text == "none":
         return NetworkMode.NONE, ""
     return NetworkMode.CLUSTER, ""
 
@@ -90,19 +90,19 @@ def ports(service: Place) -> tuple[PublishedPort, ...]:
     if service.at("ports").value and (why := _UNPUBLISHED.get(service.at("network_mode").text())):
         service.at("ports").ignore(why)
         return ()
-    found = [_port(item) for item in service.at("ports").items()]
-    return tuple(port for port in found if port is not None)
+    parsed = [_port(item) for item in service.at("ports").items()]
+    return tuple(port for port in parsed if port is not None)
 
 
 def _port(place: Place) -> PublishedPort | None:
     mode = _MODES.get(place.at("mode").text())
     if mode is None:
-        told = place.at("mode").text()
-        place.at("mode").fault(f"{told!r} is not a mode", "write ingress or host")
+        text = place.at("mode").text()
+        place.at("mode").fault(f"{text!r} is not a mode", "write ingress or host")
     protocol = _PROTOCOLS.get(place.at("protocol").text().lower())
     if protocol is None:
-        told = place.at("protocol").text()
-        place.at("protocol").fault(f"{told!r} is not a protocol", "write tcp, udp or sctp")
+        text = place.at("protocol").text()
+        place.at("protocol").fault(f"{text!r} is not a protocol", "write tcp, udp or sctp")
     target = place.at("target").whole()
     if not 1 <= target <= PORT_MAX:
         place.at("target").fault(f"{target} is not a port", f"a port is 1 to {PORT_MAX}")
@@ -122,20 +122,20 @@ def _port(place: Place) -> PublishedPort | None:
 
 def _published(place: Place) -> tuple[int, int]:
     """Return `8080` or `8000-8010` as first and last port; 0 where nothing is said."""
-    told = place.text()
-    if not told:
+    raw = place.text()
+    if not raw:
         return 0, 0
-    low, dash, high = told.partition("-")
+    low, dash, high = raw.partition("-")
     numbers = [low, high] if dash else [low]
     if not all(text.isascii() and text.isdecimal() and len(text) <= 5 for text in numbers):
-        place.fault(f"{told!r} is not a port or a range of ports", "write 8080 or 8000-8010")
+        place.fault(f"{raw!r} is not a port or a range of ports", "write 8080 or 8000-8010")
         return 0, 0
     first, last = int(low), int(high) if dash else 0
     if max(first, last) > PORT_MAX:
-        place.fault(f"{told} is above {PORT_MAX}")
+        place.fault(f"{raw} is above {PORT_MAX}")
         return 0, 0
     if dash and last < first:
-        place.fault(f"{told} ends before it starts")
+        place.fault(f"{raw} ends before it starts")
         return 0, 0
     return first, last if last > first else 0
 
@@ -161,11 +161,11 @@ def network(key: str, place: Place, project: str) -> NetworkSpec:
 
 def is_external(place: Place) -> bool:
     """Return whether something is made outside the project: `external: true` or a mapping."""
-    told = place.at("external")
-    if isinstance(told.value, dict):
-        told.mark()
+    external = place.at("external")
+    if isinstance(external.value, dict):
+        external.mark()
         return True
-    return told.flag()
+    return external.flag()
 
 
 def _pool(place: Place) -> IpamPool:

@@ -1,8 +1,9 @@
-"""Reads a canonical config place by place, and finds places that nobody has read.
+"""Provides typed access to a canonical config, and tracks which values were never read.
 
-A `Place` is a value with its path. Reading it as something marks the path as read in the `Sheet`
-that all places of one conversion share; what is wrong is noted there with its position. A place
-that nobody has read when the conversion is over was dropped, and `Sheet.unread` finds it.
+A `Place` is a cursor: a value with its key path. Reading it marks the path as read in the `Sheet`,
+the state that all cursors of one conversion share, where errors are also recorded with their
+positions. `Sheet.unread` finds values that the conversion never read and would have silently
+dropped.
 """
 
 from __future__ import annotations
@@ -23,15 +24,15 @@ Path: TypeAlias = tuple[Step, ...]
 
 _Number = TypeVar("_Number", int, float)
 
-PROBLEMS_MAX: Final = 100  # problems of one kind that are told; more help nobody
-_WHOLE_MAX: Final = 2**63 - 1  # int64 on the wire and in Docker's API
+PROBLEMS_MAX: Final = 100  # problems of one kind that are reported
+_INT64_MAX: Final = 2**63 - 1  # int64 on the wire and in Docker's API
 
 
 class CanonicalView(Protocol):
     """What the conversion needs of a canonical project.
 
     Attributes:
-        config: The normalised project: plain dicts, lists and scalars in the official tool's shape.
+        config: The normalised project: plain dicts, lists and scalars in Docker Compose's shape.
         contents: Content of configs and secrets by path, `("configs", key)`. One that is neither
             here nor external could not be read.
         environments: Variables that a service's `env_file` gives it, by the service's name; its
@@ -48,12 +49,12 @@ class CanonicalView(Protocol):
     def environments(self) -> Mapping[str, Mapping[str, str | None]]: ...  # noqa: D102
 
     def where(self, path: Path) -> Position | None:
-        """Return where a file says this, or what is around it."""
+        """Return the source position of a path, or of its nearest ancestor."""
         ...
 
 
 def shown_path(path: Path) -> str:
-    """Return a path as people write it: `services.web.ports[0]`."""
+    """Format a key path: `services.web.ports[0]`."""
     text = ""
     for step in path:
         if isinstance(step, int):
@@ -65,7 +66,7 @@ def shown_path(path: Path) -> str:
 
 @dataclass(slots=True)
 class Sheet:
-    """What one conversion has read and found.
+    """The state of one conversion: the paths that were read, and the errors and warnings.
 
     Attributes:
         view: What is converted.
@@ -73,9 +74,9 @@ class Sheet:
         read: Paths that were read; everything below such a path counts as read.
         noted: Paths that have a fault or a problem.
         above_noted: Those paths, and all above them.
-        faults: What no cluster of dray's can carry out: contradictions, values that do not exist
-            here or are of a wrong type (an uninterpolated file has such).
-        problems: Mistakes in what is ours to define: everything below `x-dray`.
+        faults: Settings that dray can never apply: contradictions, unsupported values, or wrong
+            types (as in an uninterpolated file).
+        problems: Errors below `x-dray`.
         ignored: What has no effect because of something else in the file.
     """
 
@@ -125,9 +126,9 @@ class Sheet:
 
 
 class Place:
-    """One place of the config: its value, None when it is absent or null.
+    """A cursor at one key path of the config; its value is None when absent or null.
 
-    Made for every key that there could be, so it is small, and its path is put together on demand.
+    One is created for every possible key, so it is small and builds its path on demand.
     """
 
     __slots__ = ("_above", "_step", "sheet", "value")
@@ -135,7 +136,7 @@ class Place:
     def __init__(
         self, sheet: Sheet, value: object, above: Place | None = None, step: Step = ""
     ) -> None:
-        """Be the root of a config, or what is at a key or index of another place."""
+        """Create the root cursor, or the cursor at a key or index of a parent."""
         self.sheet = sheet
         self.value = value
         self._above = above
@@ -143,7 +144,7 @@ class Place:
 
     @property
     def path(self) -> Path:
-        """Where this is."""
+        """The key path from the root."""
         steps: list[Step] = []
         place = self
         while place._above is not None:
@@ -171,22 +172,22 @@ class Place:
         return isinstance(self.value, dict) and not keys.isdisjoint(self.value)
 
     def read_as(self, value: object) -> Place:
-        """Return this place with another value: what its own stands for."""
+        """Mark this as read, and return a cursor at the same path with another value."""
         self.mark()
         return Place(self.sheet, value, self._above, self._step)
 
     @property
     def is_given(self) -> bool:
-        """Whether the file says something here: present and not null."""
+        """Whether the value is present and not null."""
         return self.value is not None
 
     def fault(self, message: str, hint: str = "") -> None:
-        """Note that this cannot be carried out."""
+        """Record that this value cannot be applied."""
         self.sheet.note(self.path)
         self.sheet.faults.append(self.sheet.finding(self.path, message, hint))
 
     def problem(self, message: str, hint: str = "") -> None:
-        """Note that this is wrong."""
+        """Record that this value is invalid."""
         self.sheet.note(self.path)
         self.sheet.problems.append(self.sheet.finding(self.path, message, hint))
 
@@ -206,12 +207,16 @@ class Place:
         """Return the entries of a mapping, sorted by key."""
         value = self.value
         if isinstance(value, dict):
-            found = [
+            children = [
                 (str(key), Place(self.sheet, value[key], self, str(key)))
                 for key in sorted(value, key=str)
             ]
             dropped = self.sheet.dropped
-            return [each for each in found if each[1].path not in dropped] if dropped else found
+            return (
+                [child for child in children if child[1].path not in dropped]
+                if dropped
+                else children
+            )
         if value is not None:
             self.fault("must be a mapping")
         return []
@@ -220,9 +225,11 @@ class Place:
         """Return the items of a list, in order."""
         value = self.value
         if isinstance(value, list):
-            found = [Place(self.sheet, item, self, index) for index, item in enumerate(value)]
+            children = [Place(self.sheet, item, self, index) for index, item in enumerate(value)]
             dropped = self.sheet.dropped
-            return [each for each in found if each.path not in dropped] if dropped else found
+            return (
+                [child for child in children if child.path not in dropped] if dropped else children
+            )
         if value is not None:
             self.fault("must be a list")
         return []
@@ -246,7 +253,7 @@ class Place:
         return default if (value := self.maybe_flag()) is None else value
 
     def maybe_flag(self) -> bool | None:
-        """Return a boolean, or None when nothing is said."""
+        """Return a boolean, or None when it is absent."""
         self.mark()
         if self.value is None or isinstance(self.value, bool):
             return self.value
@@ -256,11 +263,11 @@ class Place:
         return None
 
     def whole(self, default: int = 0) -> int:
-        """Return a whole number."""
+        """Return an integer."""
         return default if (value := self.maybe_whole()) is None else value
 
     def maybe_whole(self) -> int | None:
-        """Return a whole number of at most 63 bits, or None when nothing is said."""
+        """Return an integer of at most 63 bits, or None when it is absent."""
         self.mark()
         value = self.value
         if value is None:
@@ -272,13 +279,13 @@ class Place:
         if isinstance(value, bool) or not isinstance(value, int):
             self.fault(f"must be a whole number, not {self.value!r}")
             return None
-        if abs(value) > _WHOLE_MAX:
+        if abs(value) > _INT64_MAX:
             self.fault("is larger than 2^63-1")
             return None
         return value
 
     def ratio(self, default: float = 0.0) -> float:
-        """Return a number with a fraction."""
+        """Return a float."""
         self.mark()
         if self.value is None:
             return default
@@ -307,7 +314,7 @@ class Place:
         return default if (value := self.maybe_duration()) is None else value
 
     def maybe_duration(self) -> float | None:
-        """Return a duration in seconds, or None when nothing is said."""
+        """Return a duration in seconds, or None when it is absent."""
         text = self.text()
         return self._quantity(parse_duration, text) if self.is_given else None
 
@@ -318,10 +325,11 @@ class Place:
             self.fault(error.message, error.hint)
             return None
 
-    # ---- lists and maps of text ----------------------------------------------------------------
+    # ---- lists and maps of strings
+    # -------------------------------------------------------------------
 
     def texts(self) -> tuple[str, ...]:
-        """Return a list of texts; one text alone stands for a list of it."""
+        """Return a list of strings; a single string counts as a list of one."""
         if isinstance(self.value, str):
             return (self.text(),)
         if self.value is None:
@@ -329,11 +337,11 @@ class Place:
         return tuple(item.text() for item in self.items())
 
     def maybe_texts(self) -> tuple[str, ...] | None:
-        """Return a list of texts, or None when nothing is said."""
+        """Return a list of strings, or None when it is absent."""
         return self.texts() if self.is_given else None
 
     def pairs(self) -> StringMap:
-        """Return a map of texts."""
+        """Return a map of strings."""
         if self.value is None:
             return ()
         return string_map({key: value.text() for key, value in self.entries()})

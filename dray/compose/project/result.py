@@ -1,4 +1,4 @@
-"""The result of converting a canonical config."""
+"""Defines the result of converting a canonical config: the project spec and its findings."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ __all__ = ["Projected"]
 
 @dataclass(frozen=True, slots=True)
 class Projected:
-    """A project, and everything that was not simply taken.
+    """A project spec, with the errors and the unsupported or ignored keys of its conversion.
 
     Attributes:
-        project: What the cluster is asked for. Complete only when there are no `problems`.
+        project: The desired state. Complete only when there are no `problems`.
         builds: What the client builds first, sorted by service.
-        refusals: Keys and values that dray cannot carry out (yet). `dray up` refuses because of
-            them; with `allow_ignored` there are none, and they are in `ignored`.
-        faults: Valid Compose that cannot be carried out and cannot be ignored either: two services
-            on one port, a constraint that no node can meet. `dray up` always refuses.
+        refusals: Unsupported keys and values, which make `dray up` refuse. With `allow_ignored`
+            they are in `ignored` instead.
+        faults: Valid Compose that can be neither applied nor ignored, such as two services on one
+            port, or a constraint that no node can meet. `dray up` always refuses.
         ignored: What has no effect here, with the reason.
         problems: Mistakes below `x-dray`, whose meaning is dray's to define: the file is rejected.
     """

@@ -30,7 +30,7 @@ from dray.names import check_service_name
 __all__ = ["awaited_ends", "service_spec"]
 
 _READ_BY_LOADER: Final = ("extends", "profiles", "label_file", "env_file")
-_OWN_LABELS: Final = "dray."
+_RESERVED_LABEL_PREFIX: Final = "dray."
 _CONDITIONS: Final = {
     "": DependencyCondition.STARTED,
     "service_started": DependencyCondition.STARTED,
@@ -42,20 +42,20 @@ _CONDITIONS: Final = {
 def awaited_ends(
     services: Sequence[tuple[str, Place]], awaited_off: frozenset[str]
 ) -> dict[str, str]:
-    """Return the services that others wait for to complete, each with the first that does.
+    """Map each service whose completion is a dependency to a service that depends on it.
 
-    What is a job while a profile is on is one while it is off.
+    A service is a job whether or not the profile of its dependent is active.
 
     Args:
         services: The project's.
-        awaited_off: Those that services wait for which no active profile enables.
+        awaited_off: Services whose completion is a dependency of disabled services.
     """
-    found = {name: "a service that is off" for name, _ in services if name in awaited_off}
+    awaited = {name: "a service that is off" for name, _ in services if name in awaited_off}
     for name, service in services:
-        for other, told in service.at("depends_on").entries():
-            if told.at("condition").value == COMPLETED:
-                found[other] = name
-    return found
+        for other, dependency in service.at("depends_on").entries():
+            if dependency.at("condition").value == COMPLETED:
+                awaited[other] = name
+    return awaited
 
 
 def service_spec(
@@ -120,9 +120,10 @@ def _task(place: Place, project: str, policy: RestartPolicy) -> TaskTemplate:
     stack, target = network_mode(place)
     for key in ("labels", "annotations"):
         for label, value in place.at(key).entries():
-            if label.startswith(_OWN_LABELS):
+            if label.startswith(_RESERVED_LABEL_PREFIX):
                 value.fault(
-                    f"names that start with {_OWN_LABELS} are reserved for dray", "rename it"
+                    f"names that start with {_RESERVED_LABEL_PREFIX} are reserved for dray",
+                    "rename it",
                 )
     return TaskTemplate(
         container=replace(
@@ -140,28 +141,28 @@ def _task(place: Place, project: str, policy: RestartPolicy) -> TaskTemplate:
 
 
 def _with_mac_address(
-    place: Place, found: tuple[NetworkAttachment, ...]
+    place: Place, attached: tuple[NetworkAttachment, ...]
 ) -> tuple[NetworkAttachment, ...]:
     """Return the attachments with the service's own `mac_address` on the first network."""
     address = place.text().replace("-", ":")
     if not address:
-        return found
-    if not found:
+        return attached
+    if not attached:
         place.fault("the service is not on any network", "remove it")
-        return found
-    first = min(found, key=lambda each: (-each.priority, each.network))
+        return attached
+    first = min(attached, key=lambda each: (-each.priority, each.network))
     if first.mac_address and first.mac_address != address:
         place.fault(f"its network {first.network} has {first.mac_address}", "keep one of them")
-        return found
-    return tuple(replace(each, mac_address=address) if each is first else each for each in found)
+        return attached
+    return tuple(replace(each, mac_address=address) if each is first else each for each in attached)
 
 
 def _dependency(name: str, place: Place) -> Dependency:
-    told = place.at("condition").text()
-    condition = _CONDITIONS.get(told)
+    text = place.at("condition").text()
+    condition = _CONDITIONS.get(text)
     if condition is None:
-        known = ", ".join(each for each in _CONDITIONS if each)
-        place.at("condition").fault(f"{told!r} is not a condition", f"write {known}")
+        known = ", ".join(condition for condition in _CONDITIONS if condition)
+        place.at("condition").fault(f"{text!r} is not a condition", f"write {known}")
     return Dependency(
         service=name,
         condition=condition or DependencyCondition.STARTED,

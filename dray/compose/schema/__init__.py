@@ -1,1 +1,1 @@
-"""The keys that Compose files may have, and the values that each takes."""
+"""The schema of Compose files: their keys, and the values that each accepts."""

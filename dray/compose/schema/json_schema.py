@@ -1,8 +1,8 @@
-"""The JSON Schema of Compose files with `x-dray`, for editors.
+"""Generates the JSON Schema of Compose files with `x-dray`, for editors.
 
-Generated from the table of keys, the words of `x-dray` and the table of treatments, which give the
-descriptions. It is of draft 2020-12, and describes a file as it is written: before
-interpolation and merging, in short and long forms.
+It is built from the tables of Compose keys, `x-dray` keys and key support, which supply the
+descriptions. It uses draft 2020-12, and describes a file as written: before interpolation and
+merging, in short and long syntax.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def compose_schema(available: frozenset[Executor] = AVAILABLE) -> Schema:
     Args:
         available: The executors that there are; what others carry out is marked.
     """
-    maker = _Maker(available)
+    maker = _SchemaBuilder(available)
     return {
         "$schema": DIALECT,
         "$id": f"urn:dray:compose:{VERSION}",
@@ -63,23 +63,25 @@ def remark(row: Row, available: frozenset[Executor] = AVAILABLE) -> str:
         return f"Has no effect: {row.reason}."
     if row.treatment is Treatment.REFUSED:
         return f"Refused: {row.reason}; {row.instead}."
-    missing = [each.name for each in row.executors if each not in available]
+    missing = [executor.name for executor in row.executors if executor not in available]
     said = row.reason if row.reason.endswith(".") else f"{row.reason}." if row.reason else ""
     said = said[:1].upper() + said[1:]
     if missing:
         return f"{said} Refused until there is: {', '.join(missing)}.".strip()
-    return f"{said} Carried out by: {', '.join(each.name for each in row.executors)}.".strip()
+    return (
+        f"{said} Carried out by: {', '.join(executor.name for executor in row.executors)}.".strip()
+    )
 
 
-class _Maker:
-    """Turns kinds and words into schemas, with the treatment as description."""
+class _SchemaBuilder:
+    """Builds schemas from key definitions, with each key's support status as description."""
 
     def __init__(self, available: frozenset[Executor]) -> None:
         self.available = available
 
     def of(self, kind: KeyKind, path: Path) -> Schema:
         """Return the schema of what may stand at a path of a file."""
-        types = [_TYPES[each] for each in kind.scalars]
+        types = [_TYPES[scalar] for scalar in kind.scalars]
         schema: Schema = {}
         if kind.items is not None:
             types.append("array")
@@ -180,7 +182,7 @@ class _Maker:
 
 
 def _add_limits(schema: Schema, kind: KeyKind) -> None:
-    """Add what texts and numbers are bounded by."""
+    """Add what strings and numbers are bounded by."""
     if kind.choices:
         schema["if"] = {"type": "string"}
         schema["then"] = {"anyOf": [{"enum": list(kind.choices)}, dict(_VARIABLE)]}

@@ -1,8 +1,8 @@
-"""The keys of the Compose Specification, with the values that each may hold.
+"""Lists the keys of the Compose Specification, with the values that each accepts.
 
-One table, as data. The structural check, the long forms and the printed shape read it, and so does
-the table of treatments. A path pattern is written like "services.*.ports[].target": `*` stands for
-a name the file chooses, `[]` for the items of a list.
+Structural validation, short syntax expansion, canonical output and the key support table all use
+this table. A path pattern looks like "services.*.ports[].target": `*` is a user-defined name, `[]`
+the items of a list.
 """
 
 from __future__ import annotations
@@ -567,7 +567,7 @@ _INCLUDE = list_of(
     )
 )
 
-# All else that a job says is checked as a service's.
+# A job's other keys are validated as a service's.
 _JOB = record({"triggers": record({"schedule": _TEXT, "manual": _FLAG})}, form="open")
 
 COMPOSE: Final = record(

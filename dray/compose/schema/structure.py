@@ -1,7 +1,7 @@
-"""Checks a tree against the table of keys.
+"""Validates a Compose tree against the table of keys and value types.
 
-Every difference is reported, each with its place: unknown keys with what was probably meant, values
-of a wrong type, missing keys, values outside a choice or a range.
+Every violation is reported with its position: unknown keys (with a suggestion), wrong types,
+missing keys, and values outside a choice or a range.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _TYPE_WORDS: Final = {
     "null": "nothing",
 }
 _CAST_FORMS: Final = ("count", "flag", "float", "integer", "opt out")
-_CUTOFF: Final = 0.7  # how alike two keys must be to be taken for a slip
+_CUTOFF: Final = 0.7  # similarity above which a key counts as a typo
 _COMPARED_MAX: Final = 200  # known words that a wrong one is compared with
 _SHOWN_LENGTH: Final = 40
 
@@ -47,7 +47,7 @@ def check_section(tree: Map, section: str, problems: Problems) -> bool:
 
 
 def type_name(value: object) -> str:
-    """Return what people call the type of a value."""
+    """Describe a value and its type for an error message."""
     if value is None:
         return "nothing"
     if isinstance(value, bool):
@@ -71,9 +71,11 @@ def did_you_mean(word: str, known: Iterable[str]) -> str:
 def _nearest(word: str, known: Iterable[str]) -> str:
     """Return the known word that is most like `word`, or nothing."""
     wanted = word.lower().replace("-", "_").replace(" ", "_")[:64]
-    alike = (each for each in known if abs(len(each) - len(wanted)) <= len(wanted) // 2)
+    alike = (
+        candidate for candidate in known if abs(len(candidate) - len(wanted)) <= len(wanted) // 2
+    )
     chosen = itertools.islice(alike, _COMPARED_MAX)
-    by_form = {each.lower().replace("-", "_"): each for each in chosen}
+    by_form = {candidate.lower().replace("-", "_"): candidate for candidate in chosen}
     close = difflib.get_close_matches(wanted, by_form, n=1, cutoff=_CUTOFF)
     return by_form[close[0]] if close else ""
 
@@ -88,12 +90,14 @@ def _check(value: Any, kind: Kind, path: Keys, mark: Mark | None, problems: Prob
     elif isinstance(value, Map | Seq) or not _is_scalar(value, kind.scalars):
         is_unseen = isinstance(value, str) and "\xa0" in value  # `image:` and such a space
         hint = "it contains a non-breaking space: type a normal one" if is_unseen else ""
-        problems.add(mark, path, f"must be {_expected(kind)}, not {type_name(value)}", hint)
+        problems.add(
+            mark, path, f"must be {_describe_expected(kind)}, not {type_name(value)}", hint
+        )
     else:
         _check_scalar(value, kind, path, mark, problems)
 
 
-def _expected(kind: Kind) -> str:
+def _describe_expected(kind: Kind) -> str:
     words = []
     if kind.is_mapping:
         words.append("a mapping")
@@ -145,7 +149,7 @@ def _check_record(value: Map, kind: Kind, path: Keys, problems: Problems) -> Non
         if field is not None:
             _check(inner, field, (*path, key), value.mark_of(key), problems)
         elif not (key.startswith("x-") and kind.extensions) and kind.form != "open":
-            _unknown_key(value, key, kind.fields, path, problems)
+            _report_unknown_key(value, key, kind.fields, path, problems)
     for key in kind.required:
         if problems.is_refused((*path, key)):
             problems.refuse(path)  # later stages count on its required keys
@@ -153,11 +157,11 @@ def _check_record(value: Map, kind: Kind, path: Keys, problems: Problems) -> Non
             problems.add(value.mark, path, f"lacks the key {key!r}")
 
 
-def _unknown_key(
+def _report_unknown_key(
     value: Map, key: str, fields: Mapping[str, Kind], path: Keys, problems: Problems
 ) -> None:
     meant = _nearest(key, fields)
-    hint = f"did you mean {meant!r}?" if meant else _elsewhere(key, path)
+    hint = f"did you mean {meant!r}?" if meant else _misplaced_key_hint(key, path)
     if meant:
         if meant not in value:
             problems.doubt((*path, meant))
@@ -166,7 +170,7 @@ def _unknown_key(
     problems.add(value.key_mark(key), (*path, key), "is not a known key", hint)
 
 
-def _elsewhere(key: str, path: Keys) -> str:
+def _misplaced_key_hint(key: str, path: Keys) -> str:
     """Return a hint for a key that is known in another place."""
     assert COMPOSE.fields is not None
     services = COMPOSE.fields["services"].values

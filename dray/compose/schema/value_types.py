@@ -1,4 +1,4 @@
-"""The types that values of a Compose file may have; `keys` is written in them."""
+"""Defines the value types with which `keys` describes the Compose schema."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ class Kind:
         items: What the items of a list are; None: no list.
         unique: Whether a list may not hold an item twice.
         fields: The known keys of a mapping; None: it has no fixed keys.
-        values: What a mapping holds under keys the file chooses; None: no such keys.
+        values: The type of values under user-defined keys; None: no such keys.
         names: Whether chosen keys must match `NAME_PATTERN`.
         required: Keys that must be there.
         extensions: Whether keys that start with "x-" are taken as well.
-        choices: The only allowed texts; empty: any.
-        pattern: What a text must contain, as a regular expression; empty: anything.
+        choices: The only allowed strings; empty: any.
+        pattern: What a string must contain, as a regular expression; empty: anything.
         minimum: The least number; None: any.
         maximum: The greatest number; None: any.
         form: How the value is printed, see `dray.compose.canonical.shape`; empty: as it is.
@@ -66,7 +66,7 @@ def list_of(items: Kind, *, unique: bool = False) -> Kind:
 
 
 def map_of(values: Kind, *, names: bool = False, form: str = "") -> Kind:
-    """Return a kind of mappings whose keys the file chooses."""
+    """Return a kind of mappings with user-defined keys."""
     return Kind(values=values, names=names, form=form)
 
 
@@ -76,7 +76,7 @@ def record(fields: Mapping[str, Kind], *required: str, **more: object) -> Kind:
 
 
 def either(*options: Kind, form: str = "") -> Kind:
-    """Return kinds of different types as one; later ones add to earlier ones."""
+    """Return the union of several kinds."""
     joined = options[0]
     for option in options[1:]:
         joined = replace(

@@ -1,8 +1,7 @@
-"""The keys of `x-dray`, with their values and meanings.
+"""Lists the keys of `x-dray`, with their value types and descriptions.
 
-The one table that the reader, the JSON Schema and the generated document follow. The vocabulary is
-versioned: a file may say `x-dray: {version: 1}` at its top, and a meaning never changes within a
-version.
+The reader, the JSON Schema and the reference page all use this table. It is versioned: a file may
+have `x-dray: {version: 1}` at its top, and a key's meaning never changes within a version.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ LISTS_MAX: Final = 64  # rules in one list: each costs a pass over the nodes
 
 
 class Kind(enum.Enum):
-    """What a word takes."""
+    """The value type of an `x-dray` key."""
 
     FLAG = 1
     WHOLE = 2
@@ -51,24 +50,24 @@ class Kind(enum.Enum):
     MAPPING = 9
     TEXT_OR_MAPPING = 10
     RULES = 11
-    """A list of texts and mappings."""
+    """A list of strings and mappings."""
     WHOLES = 12
-    """A list of whole numbers."""
+    """A list of integers."""
 
 
 @dataclass(frozen=True, slots=True)
 class Word:
-    """One word of the vocabulary.
+    """The definition of one `x-dray` key.
 
     Attributes:
         name: The key.
-        kind: What it takes.
-        means: One sentence for people.
-        executor: What carries it out; None: that of the word around it.
+        kind: Its value type.
+        means: A one-sentence description.
+        executor: The component that implements it; None: that of its parent key.
         low: Least number (WHOLE, NUMBER, WHOLES).
         high: Greatest number.
         choices: What may be written (CHOICE).
-        words: The words inside (MAPPING, TEXT_OR_MAPPING, RULES).
+        words: Its nested keys (MAPPING, TEXT_OR_MAPPING, RULES).
         required: Whether the mapping around it must have it.
     """
 
@@ -130,7 +129,7 @@ TOLERATION_WORDS: Final = (
     ),
 )
 
-_SHARE: Final = Word(
+_TARGET_PER_REPLICA: Final = Word(
     "target", Kind.NUMBER, "Value for each replica.", low=1e-6, high=1e12, required=True
 )
 PROMETHEUS_WORDS: Final = (
@@ -142,7 +141,7 @@ PROMETHEUS_WORDS: Final = (
         required=True,
     ),
     Word("query", Kind.TEXT, "A query with one number as its result.", required=True),
-    _SHARE,
+    _TARGET_PER_REPLICA,
 )
 QUEUE_WORDS: Final = (
     Word(
@@ -151,7 +150,7 @@ QUEUE_WORDS: Final = (
         'Command for the shell in the container: "redis-cli -h queue llen jobs".',
         required=True,
     ),
-    _SHARE,
+    _TARGET_PER_REPLICA,
 )
 AUTOSCALE_WORDS: Final = (
     Word(

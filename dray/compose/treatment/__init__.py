@@ -1,1 +1,1 @@
-"""What dray does with each key: honoured, without meaning here, or refused."""
+"""The support status of each Compose key: supported, ignored or rejected."""

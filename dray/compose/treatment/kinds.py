@@ -1,8 +1,8 @@
-"""The kinds of treatment that a key can have, and the parts of dray that carry keys out.
+"""Defines the support statuses of Compose keys, and the components that implement keys.
 
-An executor is a part of dray. A key is honoured when all of its executors are available: nothing
-can then run the service and drop the key. Whoever finishes an executor adds it to `AVAILABLE`, with
-a test of the effect of its keys.
+An executor is a component of dray. A key is supported ("honoured") when all of its executors are in
+`AVAILABLE`, so a service never runs with a key silently dropped. A new executor is added to
+`AVAILABLE` together with a test of its keys.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ __all__ = ["AVAILABLE", "DEFAULT_NAME", "Executor", "Row", "Treatment", "ValueRo
 
 
 class Executor(enum.Enum):
-    """A part of dray that carries out keys; the value says what it is, for people."""
+    """A component of dray that implements Compose keys; the value describes it."""
 
     LOADER = "the loader, when it reads the file"
     CLIENT_BUILD = "the client, before it deploys the project: builds and pushes images"
@@ -80,9 +80,8 @@ AVAILABLE: Final[frozenset[Executor]] = frozenset(
         Executor.DISCOVERY,
         Executor.ROUTING,
         Executor.INGRESS,
-        # The mapping of a container to the Docker Engine is whole and is held to real engines by
-        # the runtime's contract tests. No container of ours is made but through it, so a key that
-        # it maps is never dropped.
+        # The runtime's contract tests check its mapping against real engines. Every container is
+        # created through it, so a key that it maps is never dropped.
         Executor.RUNTIME,
     }
 )
@@ -90,28 +89,28 @@ AVAILABLE: Final[frozenset[Executor]] = frozenset(
 
 
 class Treatment(enum.Enum):
-    """What becomes of a key."""
+    """The support status of a Compose key."""
 
     HONOURED = "honoured"
-    """Carried out, once its executors are available; refused until then."""
+    """Supported once its executors are available; rejected until then."""
     MEANINGLESS = "does not apply here"
     """Accepted, has no effect, and the reason is given."""
     REFUSED = "refused"
-    """Not carried out in a cluster; the reason is given, and what to do."""
+    """Not supported in a cluster; a reason and an alternative are given."""
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """How one key is treated.
+    """The support status of one key.
 
     Attributes:
-        path: Its path, with "*" for names that people choose and "[]" for items of a list.
-        treatment: What becomes of it.
-        executors: What carries it out (HONOURED).
+        path: Its path, with "*" for names that users choose and "[]" for items of a list.
+        treatment: Its status.
+        executors: The components that implement it (HONOURED).
         reason: Why not (MEANINGLESS, REFUSED); a remark (HONOURED).
         instead: What to do (REFUSED).
         neutral: Values that ask for nothing beyond the default, and so need no executor.
-        is_vital: A refusal that cannot be ignored: without the key nothing sensible is left.
+        is_vital: The rejection cannot be ignored: the service makes no sense without the key.
     """
 
     path: str
@@ -125,11 +124,11 @@ class Row:
 
 @dataclass(frozen=True, slots=True)
 class ValueRow:
-    """How some values of a key are treated, in place of what its `Row` says.
+    """The support status of particular values of a key, which overrides its `Row`.
 
     Attributes:
         path: As in `Row`: what is treated, with all that is below it.
-        values: The values, as people write them; a trailing "*" stands for any end.
+        values: The values, as users write them; a trailing "*" stands for any end.
         row: The treatment of them.
         key: The key of a mapping at `path` that has the value; empty: the value is at `path`.
     """

@@ -1,7 +1,6 @@
-"""Looks up how a key of a file is treated.
+"""Finds the unsupported, ignored and unknown keys of a config, using the key support table.
 
-The rows are in `table`; here it is looked up. A key that has no row is refused: nothing
-is dropped in silence.
+The rows are in `table`. A key without a row is rejected, so that none is silently dropped.
 """
 
 from __future__ import annotations
@@ -43,29 +42,29 @@ _EXTENSION: Final = "x-"
 
 
 @dataclass(slots=True)
-class _Branch:
-    """The table as a tree: a key's row, the treatments of its values, and the keys below it."""
+class _TrieNode:
+    """A node of the table's trie: a key's row, its value rows, and the keys below it."""
 
     row: Row | None = None
     values: list[ValueRow] = field(default_factory=list)
-    below: dict[str, _Branch] = field(default_factory=dict)
+    below: dict[str, _TrieNode] = field(default_factory=dict)
 
-    def grow(self, path: str) -> _Branch:
+    def grow(self, path: str) -> _TrieNode:
         """Return the branch of a table path, made when it is missing."""
         branch = self
         for step in path.replace(_ITEM, f".{_ITEM}").split("."):
-            branch = branch.below.setdefault(step, _Branch())
+            branch = branch.below.setdefault(step, _TrieNode())
         return branch
 
-    def child(self, step: Step) -> _Branch | None:
+    def child(self, step: Step) -> _TrieNode | None:
         """Return the branch below for a key or an index of a file."""
         if isinstance(step, int):
             return self.below.get(_ITEM)
         return self.below.get(step) or self.below.get(_ANY)
 
 
-def _grown() -> _Branch:
-    root = _Branch()
+def _build_trie() -> _TrieNode:
+    root = _TrieNode()
     for row in ROWS:
         root.grow(row.path).row = row
     for value_row in VALUE_ROWS:
@@ -73,16 +72,18 @@ def _grown() -> _Branch:
     return root
 
 
-_ROOT: Final = _grown()
+_ROOT: Final = _build_trie()
 _UNKNOWN: Final = Row(
     "", Treatment.REFUSED, reason="dray does not know this key", instead="remove it"
 )
-_FOREIGN: Final = Row("x-*", Treatment.MEANINGLESS, reason="dray reads `x-dray` and `x-ports` only")
+_FOREIGN_EXTENSION: Final = Row(
+    "x-*", Treatment.MEANINGLESS, reason="dray reads `x-dray` and `x-ports` only"
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A key of a file that is not simply honoured.
+    """A key of a file that is unsupported, ignored or unknown.
 
     Attributes:
         path: Which.
@@ -96,7 +97,7 @@ class Finding:
 
     @property
     def is_refused(self) -> bool:
-        """Whether the key cannot be carried out; else it is meaningless here."""
+        """Whether the key is unsupported; otherwise it is accepted without effect."""
         return self.row.treatment is not Treatment.MEANINGLESS
 
     @property
@@ -133,7 +134,7 @@ class Finding:
 
 
 def unknown(path: Path) -> Finding:
-    """Return what is found of a key that nothing has read."""
+    """Return the finding for an unknown or unread key."""
     return Finding(path, _UNKNOWN)
 
 
@@ -142,7 +143,7 @@ def row_of(path: Path) -> Row | None:
     branch, row = _ROOT, None
     for step in path:
         if isinstance(step, str) and step.startswith(_EXTENSION) and step not in branch.below:
-            return _FOREIGN
+            return _FOREIGN_EXTENSION
         child = branch.child(step)
         if child is None:
             return row if row is not None and not branch.below else None
@@ -153,22 +154,22 @@ def row_of(path: Path) -> Row | None:
 def findings(
     config: Mapping[str, object], available: frozenset[Executor] = AVAILABLE
 ) -> list[Finding]:
-    """Return every key of a canonical config that is not simply honoured, in the file's order.
+    """Return every unsupported, ignored or unknown key of a config, in the file's order.
 
     Nothing below a refused or meaningless key is listed again.
     """
-    walk = _Walk(str(config.get("name") or ""), available)
+    walk = _SupportChecker(str(config.get("name") or ""), available)
     return list(walk.below(config, (), _ROOT))
 
 
-class _Walk:
+class _SupportChecker:
     """One walk over a config."""
 
     def __init__(self, project: str, available: frozenset[Executor]) -> None:
         self.project = project
         self.available = available
 
-    def below(self, value: object, path: Path, branch: _Branch) -> Iterator[Finding]:
+    def below(self, value: object, path: Path, branch: _TrieNode) -> Iterator[Finding]:
         """Yield what is found among the keys or items of a value."""
         if isinstance(value, dict):
             for key, child in value.items():
@@ -177,21 +178,21 @@ class _Walk:
             for index, child in enumerate(value):
                 yield from self.one(child, (*path, index), branch)
 
-    def one(self, value: object, path: Path, around: _Branch) -> Iterator[Finding]:
+    def one(self, value: object, path: Path, around: _TrieNode) -> Iterator[Finding]:
         """Yield what is found at one key and below it."""
         step = path[-1]
         branch = around.below.get(_ITEM if isinstance(step, int) else step)
         if branch is None and isinstance(step, str):
             if step.startswith(_EXTENSION):
-                # Of other tools, or pieces that the file repeats: only a slip of the pen is told.
+                # Other tools' extensions or YAML anchors: report only likely typos of x-dray.
                 if get_close_matches(step, ("x-dray",), cutoff=0.8):
-                    yield Finding(path, _FOREIGN)
+                    yield Finding(path, _FOREIGN_EXTENSION)
                 return
             branch = around.below.get(_ANY)
         if branch is None:
             yield Finding(path, _UNKNOWN)
             return
-        valued = _valued(value, branch.values) if branch.values else None
+        valued = _find_value_row(value, branch.values) if branch.values else None
         if valued is not None and valued.key:
             # An item of a list, such as a mount, is refused as a whole; of other mappings one key.
             is_whole = isinstance(step, int) and valued.row.treatment is not Treatment.MEANINGLESS
@@ -211,9 +212,9 @@ class _Walk:
         """Return what is found of single keys of a mapping, while the rest of it stays."""
         options = value if isinstance(value, dict) else {}
         found = (
-            self.judge(options[each.key], (*path, each.key), each.row)
-            for each in rows
-            if _has(value, each)
+            self.judge(options[row.key], (*path, row.key), row.row)
+            for row in rows
+            if _matches_value_row(value, row)
         )
         return tuple(each for each in found if each is not None)
 
@@ -223,29 +224,33 @@ class _Walk:
         if row.treatment is Treatment.HONOURED:
             if self.available.issuperset(row.executors):
                 return None
-            missing = tuple(each for each in row.executors if each not in self.available)
+            missing = tuple(
+                executor for executor in row.executors if executor not in self.available
+            )
         return None if self.is_neutral(value, path, row) else Finding(path, row, missing)
 
     def is_neutral(self, value: object, path: Path, row: Row) -> bool:
         """Return whether the value asks for nothing beyond the default."""
         if value is None and row.treatment is Treatment.HONOURED:
-            # Null says nothing, but for an entry of a map that people name: there it is the entry.
+            # Null means unset, except under a user-defined name, where it declares the entry.
             return None in row.neutral or not row.path.endswith(_ANY)
         return any(
-            value == f"{self.project}_{path[-2]}" if each == DEFAULT_NAME else _same(value, each)
+            value == f"{self.project}_{path[-2]}"
+            if each == DEFAULT_NAME
+            else _is_same_value(value, each)
             for each in row.neutral
         )
 
 
-def _same(value: object, other: object) -> bool:
+def _is_same_value(value: object, other: object) -> bool:
     return value == other and isinstance(value, bool) is isinstance(other, bool)
 
 
-def _valued(value: object, rows: list[ValueRow]) -> ValueRow | None:
-    return next((each for each in rows if _has(value, each)), None)
+def _find_value_row(value: object, rows: list[ValueRow]) -> ValueRow | None:
+    return next((row for row in rows if _matches_value_row(value, row)), None)
 
 
-def _has(value: object, row: ValueRow) -> bool:
+def _matches_value_row(value: object, row: ValueRow) -> bool:
     if row.key:
         if not isinstance(value, dict) or row.key not in value:
             return False
@@ -254,5 +259,6 @@ def _has(value: object, row: ValueRow) -> bool:
         return False
     text = str(value)
     return any(
-        text.startswith(each[:-1]) if each.endswith(_ANY) else text == each for each in row.values
+        text.startswith(value[:-1]) if value.endswith(_ANY) else text == value
+        for value in row.values
     )

@@ -1,7 +1,7 @@
-"""Options of Docker's networks that protect: refused, for to go without them would hurt.
+"""Lists Docker network options that provide isolation or encryption, which dray must reject.
 
-Other options of a network's driver are passed over. What they do is in Docker's own drivers:
-`daemon/libnetwork/drivers/bridge` and `overlay`.
+Ignoring them would silently weaken security; other driver options are ignored. Their behaviour is
+defined in Docker's `daemon/libnetwork/drivers/bridge` and `overlay`.
 """
 
 from __future__ import annotations

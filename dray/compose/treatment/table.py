@@ -1,6 +1,6 @@
-"""The table of how each key of the Compose Specification and of `x-dray` is treated.
+"""Lists the support status of every key of the Compose Specification and of `x-dray`.
 
-One row a key. Most rows are made by `_keys`: one treatment of several keys below a path.
+There is one row per key. `_keys` creates the rows of several keys that share a status.
 """
 
 from __future__ import annotations
@@ -16,7 +16,9 @@ __all__ = ["ROWS", "VALUE_ROWS"]
 
 _SERVICE: Final = "services.*."
 _WINDOWS: Final = "it is for Windows containers"
-_FOREIGN: Final = "dray does not manage the other container, and it may be on another node"
+_UNMANAGED_CONTAINER: Final = (
+    "dray does not manage the other container, and it may be on another node"
+)
 _EMPTY: Final[tuple[object, ...]] = ({}, [])
 
 
@@ -25,7 +27,7 @@ def _keys(below: str, names: str, *executors: Executor, reason: str = "") -> lis
     return [Row(below + name, executors=executors, reason=reason) for name in names.split()]
 
 
-def _meaningless(below: str, names: str, reason: str) -> list[Row]:
+def _ignored(below: str, names: str, reason: str) -> list[Row]:
     return [Row(below + name, Treatment.MEANINGLESS, reason=reason) for name in names.split()]
 
 
@@ -38,9 +40,9 @@ def _refused(
     ]
 
 
-def _top() -> list[Row]:
+def _top_level_rows() -> list[Row]:
     return [
-        *_meaningless("", "version", "the specification no longer has versions"),
+        *_ignored("", "version", "the specification no longer has versions"),
         *_keys("", "name include", Executor.LOADER),
         *_keys("include[].", "path env_file project_directory", Executor.LOADER),
         *_keys("", "services services.*", Executor.LOADER),
@@ -71,7 +73,7 @@ def _top() -> list[Row]:
     ]
 
 
-def _container() -> list[Row]:
+def _container_rows() -> list[Row]:
     return [
         *_keys(
             _SERVICE,
@@ -97,7 +99,7 @@ def _container() -> list[Row]:
                 *_keys(f"{_SERVICE}blkio_config.", f"device_{name}", Executor.RUNTIME),
                 *_keys(
                     f"{_SERVICE}blkio_config.device_{name}[].",
-                    "path rate Path Rate",  # the official tool prints them with a capital
+                    "path rate Path Rate",  # Docker Compose prints them with a capital
                     Executor.RUNTIME,
                 ),
             ]
@@ -113,7 +115,7 @@ def _container() -> list[Row]:
     ]
 
 
-def _life() -> list[Row]:
+def _lifecycle_rows() -> list[Row]:
     return [
         *_keys(_SERVICE, "restart post_start pre_stop", Executor.AGENT),
         *_keys(
@@ -153,7 +155,7 @@ def _life() -> list[Row]:
             "remove it",
             ("default",),
         ),
-        *_meaningless(_SERVICE, "cpu_count cpu_percent", f"{_WINDOWS}; cpus: is for all"),
+        *_ignored(_SERVICE, "cpu_count cpu_percent", f"{_WINDOWS}; cpus: is for all"),
         *_refused(_SERVICE, "credential_spec", _WINDOWS, "remove it"),
         *_refused(_SERVICE + "credential_spec.", "config file registry", _WINDOWS, "remove it"),
         *_keys(
@@ -165,7 +167,7 @@ def _life() -> list[Row]:
     ]
 
 
-def _client_and_loader() -> list[Row]:
+def _client_and_loader_rows() -> list[Row]:
     watch = "only `dray watch` and `dray up --watch` read it"
     return [
         *_keys(_SERVICE, "extends profiles label_file", Executor.LOADER),
@@ -177,14 +179,14 @@ def _client_and_loader() -> list[Row]:
             reason="`environment` wins",
         ),
         *_keys(_SERVICE + "env_file[].", "path required format", Executor.LOADER),
-        *_meaningless(_SERVICE, "attach", "`dray up` follows no logs; `dray logs` does"),
-        *_meaningless(_SERVICE, "develop develop.watch", watch),
-        *_meaningless(
+        *_ignored(_SERVICE, "attach", "`dray up` follows no logs; `dray logs` does"),
+        *_ignored(_SERVICE, "develop develop.watch", watch),
+        *_ignored(
             _SERVICE + "develop.watch[].",
             "action exec ignore include initial_sync path target",
             watch,
         ),
-        *_meaningless(
+        *_ignored(
             _SERVICE + "develop.watch[].exec.",
             "command environment privileged user working_dir",
             watch,
@@ -201,7 +203,7 @@ def _client_and_loader() -> list[Row]:
             Executor.CLIENT_BUILD,
         ),
         *_keys(_SERVICE + "build.secrets[].", "source target", Executor.CLIENT_BUILD),
-        *_meaningless(
+        *_ignored(
             _SERVICE + "build.secrets[].",
             "uid gid mode",
             "the Dockerfile's own mount says who may read it",
@@ -222,7 +224,7 @@ def _client_and_loader() -> list[Row]:
     ]
 
 
-def _deploy() -> list[Row]:
+def _deploy_rows() -> list[Row]:
     deploy = _SERVICE + "deploy."
     update = "delay failure_action max_failure_ratio monitor parallelism"
     order = "`start-first` with a port in `mode: host` is `stop-first`"
@@ -298,7 +300,7 @@ _SUBNETS: Final = "addresses are of the cluster's range, but for `ipv4_address`"
 _IPV4: Final = "networks have IPv4 only"
 
 
-def _network() -> list[Row]:
+def _network_rows() -> list[Row]:
     one = _SERVICE + "networks.*."
     return [
         *_keys(_SERVICE, "networks", Executor.LOADER),
@@ -310,16 +312,16 @@ def _network() -> list[Row]:
         # What every service has without a word in the file.
         Row(_SERVICE + "networks.default", executors=(Executor.NETWORK,), neutral=(None, {})),
         *_keys(one, "aliases", Executor.DISCOVERY),
-        *_meaningless(one, "driver_opts", _OWN_NETWORK),
-        *_meaningless(one, "gw_priority priority", _ONE_INTERFACE),
+        *_ignored(one, "driver_opts", _OWN_NETWORK),
+        *_ignored(one, "gw_priority priority", _ONE_INTERFACE),
         *_keys(
             one,
             "ipv4_address",
             Executor.ROUTING,
             reason="reaches the container, whose own interface has another address",
         ),
-        *_meaningless(one, "ipv6_address", _IPV4),
-        *_meaningless(one, "interface_name link_local_ips", _ONE_INTERFACE),
+        *_ignored(one, "ipv6_address", _IPV4),
+        *_ignored(one, "interface_name link_local_ips", _ONE_INTERFACE),
         *_keys(one, "mac_address", Executor.NETWORK),
         *_keys(
             _SERVICE,
@@ -357,8 +359,8 @@ def _network_definitions() -> list[Row]:
     return [
         Row(net + "name", executors=(Executor.NETWORK,), neutral=(DEFAULT_NAME,)),
         *_keys(net, "labels", Executor.STORE),
-        *_meaningless(net, "driver_opts", _OWN_NETWORK),
-        *_meaningless(net, "attachable", "only containers that dray runs are on its networks"),
+        *_ignored(net, "driver_opts", _OWN_NETWORK),
+        *_ignored(net, "attachable", "only containers that dray runs are on its networks"),
         *(
             Row(net + name, executors=(Executor.NETWORK,), neutral=(False,))
             for name in ("external", "internal")
@@ -373,24 +375,24 @@ def _network_definitions() -> list[Row]:
         Row(net + "enable_ipv4", Treatment.MEANINGLESS, (), _IPV4, neutral=(True,)),
         Row(net + "enable_ipv6", Treatment.MEANINGLESS, (), _IPV4, neutral=(False,)),
         Row(net + "ipam", Treatment.MEANINGLESS, (), _SUBNETS, neutral=_EMPTY),
-        *_meaningless(net + "ipam.", "driver options", _OWN_NETWORK),
-        *_meaningless(net + "ipam.", "config", _SUBNETS),
-        *_meaningless(
+        *_ignored(net + "ipam.", "driver options", _OWN_NETWORK),
+        *_ignored(net + "ipam.", "config", _SUBNETS),
+        *_ignored(
             net + "ipam.config[].",
             "subnet gateway",
             _SUBNETS,
         ),
-        *_meaningless(net + "ipam.config[].", "ip_range aux_addresses", _OWN_NETWORK),
+        *_ignored(net + "ipam.config[].", "ip_range aux_addresses", _OWN_NETWORK),
     ]
 
 
-def _files() -> list[Row]:
+def _mount_rows() -> list[Row]:
     mount = _SERVICE + "volumes[]."
     return [
         *_keys(_SERVICE, "volumes", Executor.LOADER),
         *_keys(_SERVICE, "volumes[]", Executor.VOLUMES),
         *_keys(mount, "type source target read_only", Executor.VOLUMES),
-        *_meaningless(mount, "consistency", "Docker on Linux has one consistency"),
+        *_ignored(mount, "consistency", "Docker on Linux has one consistency"),
         *_keys(mount, "bind volume", Executor.VOLUMES),
         *_keys(mount, "tmpfs image", Executor.RUNTIME),
         *_keys(mount + "bind.", "create_host_path propagation recursive selinux", Executor.VOLUMES),
@@ -431,8 +433,8 @@ def _files() -> list[Row]:
     ]
 
 
-def _words(below: str, words: Iterable[Word], around: Executor | None = None) -> list[Row]:
-    """Return a row a word of `x-dray`, those inside a word below it."""
+def _x_dray_rows(below: str, words: Iterable[Word], around: Executor | None = None) -> list[Row]:
+    """Return one row per `x-dray` key, including nested keys."""
     rows: list[Row] = []
     for word in words:
         executor = word.executor or around
@@ -446,22 +448,22 @@ def _words(below: str, words: Iterable[Word], around: Executor | None = None) ->
         elif word.low < 0:
             neutral = (0,)
         rows.append(Row(path, executors=(executor,), reason=word.means, neutral=neutral))
-        rows += _words(f"{path}[]" if word.kind is Kind.RULES else path, word.words, executor)
+        rows += _x_dray_rows(f"{path}[]" if word.kind is Kind.RULES else path, word.words, executor)
     return rows
 
 
 ROWS: Final[tuple[Row, ...]] = (
-    *_top(),
-    *_container(),
-    *_life(),
-    *_client_and_loader(),
-    *_deploy(),
-    *_network(),
-    *_files(),
+    *_top_level_rows(),
+    *_container_rows(),
+    *_lifecycle_rows(),
+    *_client_and_loader_rows(),
+    *_deploy_rows(),
+    *_network_rows(),
+    *_mount_rows(),
     Row("x-dray", executors=(Executor.LOADER,), reason="what dray adds to Compose"),
-    *_words("x-dray", PROJECT_WORDS),
+    *_x_dray_rows("x-dray", PROJECT_WORDS),
     Row(_SERVICE + "x-dray", executors=(Executor.LOADER,), reason="what dray adds"),
-    *_words(_SERVICE + "x-dray", SERVICE_WORDS),
+    *_x_dray_rows(_SERVICE + "x-dray", SERVICE_WORDS),
     Row(
         _SERVICE + "x-ports",
         executors=(Executor.INGRESS,),
@@ -471,11 +473,11 @@ ROWS: Final[tuple[Row, ...]] = (
 """Every key, in the order of the document."""
 
 
-def _values(path: str, values: str, *executors: Executor, key: str = "") -> ValueRow:
+def _supported_values(path: str, values: str, *executors: Executor, key: str = "") -> ValueRow:
     return ValueRow(path, tuple(values.split()), Row(path, executors=executors), key)
 
 
-def _no(
+def _refused_values(
     path: str, values: str, reason: str, instead: str, *, key: str = "", is_vital: bool = False
 ) -> ValueRow:
     row = Row(path, Treatment.REFUSED, (), reason, instead, (), is_vital)
@@ -485,23 +487,27 @@ def _no(
 _ONE_GPU: Final = "without a number, a container gets one GPU"
 
 VALUE_ROWS: Final[tuple[ValueRow, ...]] = (
-    _values(_SERVICE + "deploy.mode", "global", Executor.RECONCILE_GLOBAL),
-    _values(_SERVICE + "deploy.mode", "replicated-job global-job", Executor.JOBS),
-    _values(_SERVICE + "deploy.endpoint_mode", "dnsrr", Executor.DISCOVERY),
-    _values(_SERVICE + "ports[]", "host", Executor.PLACEMENT_PORTS, Executor.ROUTING, key="mode"),
-    _values(_SERVICE + "pull_policy", "build", Executor.CLIENT_BUILD),
-    _no(
+    _supported_values(_SERVICE + "deploy.mode", "global", Executor.RECONCILE_GLOBAL),
+    _supported_values(_SERVICE + "deploy.mode", "replicated-job global-job", Executor.JOBS),
+    _supported_values(_SERVICE + "deploy.endpoint_mode", "dnsrr", Executor.DISCOVERY),
+    _supported_values(
+        _SERVICE + "ports[]", "host", Executor.PLACEMENT_PORTS, Executor.ROUTING, key="mode"
+    ),
+    _supported_values(_SERVICE + "pull_policy", "build", Executor.CLIENT_BUILD),
+    _refused_values(
         "networks.*.driver",
         "macvlan ipvlan host",
         "containers have no address in the network of their node",
         "remove it, and publish ports or write network_mode: host",
     ),
-    _values(_SERVICE + "network_mode", "host none", Executor.RUNTIME),
-    _values(_SERVICE + "network_mode", "service:*", Executor.PLACEMENT_AFFINITY, Executor.NETWORK),
-    _no(
+    _supported_values(_SERVICE + "network_mode", "host none", Executor.RUNTIME),
+    _supported_values(
+        _SERVICE + "network_mode", "service:*", Executor.PLACEMENT_AFFINITY, Executor.NETWORK
+    ),
+    _refused_values(
         _SERVICE + "network_mode",
         "container:*",
-        _FOREIGN,
+        _UNMANAGED_CONTAINER,
         "name a service of the file, or use a network",
         is_vital=True,
     ),
@@ -515,16 +521,23 @@ VALUE_ROWS: Final[tuple[ValueRow, ...]] = (
         ),
     ),
     *(
-        _values(_SERVICE + key, "service:*", Executor.PLACEMENT_AFFINITY, Executor.RUNTIME)
+        _supported_values(
+            _SERVICE + key, "service:*", Executor.PLACEMENT_AFFINITY, Executor.RUNTIME
+        )
         for key in ("ipc", "pid")
     ),
     *(
-        _no(_SERVICE + key, "container:*", _FOREIGN, f"name a service of the file, or remove {key}")
+        _refused_values(
+            _SERVICE + key,
+            "container:*",
+            _UNMANAGED_CONTAINER,
+            f"name a service of the file, or remove {key}",
+        )
         for key in ("ipc", "pid")
     ),
-    _values(_SERVICE + "volumes[]", "tmpfs image", Executor.RUNTIME, key="type"),
-    _no(_SERVICE + "volumes[]", "npipe", _WINDOWS, "use a bind mount", key="type"),
-    _no(
+    _supported_values(_SERVICE + "volumes[]", "tmpfs image", Executor.RUNTIME, key="type"),
+    _refused_values(_SERVICE + "volumes[]", "npipe", _WINDOWS, "use a bind mount", key="type"),
+    _refused_values(
         _SERVICE + "volumes[]",
         "cluster",
         "dray has no CSI volumes",
@@ -537,4 +550,4 @@ VALUE_ROWS: Final[tuple[ValueRow, ...]] = (
     ),
     *PROTECTING,
 )
-"""Values that need another executor than their key, or are refused; the first that fits counts."""
+"""Values that need another executor than their key, or are rejected; the first match wins."""

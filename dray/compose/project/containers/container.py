@@ -1,4 +1,4 @@
-"""Converts what makes a container: image, command, environment, identity, security, logging."""
+"""Converts a service's Compose keys to a `ContainerSpec`: image, command, security, logging."""
 
 from __future__ import annotations
 
@@ -101,10 +101,10 @@ def container(service: Place, project: str) -> ContainerSpec:
 
 
 def _service_environment(service: Place) -> tuple[EnvVar, ...]:
-    """Return what the files of `env_file` say, and `environment` over it."""
+    """Return the variables from `env_file`, overridden by `environment`."""
     service.at("env_file").mark()  # their content comes with the view
-    told = service.sheet.view.environments.get(service.name, {})
-    values = dict(told) | {
+    from_files = service.sheet.view.environments.get(service.name, {})
+    values = dict(from_files) | {
         variable.name: variable.value for variable in environment(service.at("environment"))
     }
     return tuple(EnvVar(name, value) for name, value in sorted(values.items()))
@@ -124,25 +124,25 @@ def _image(service: Place, default: str) -> ImageOptions:
 
 
 def _pull_policy(place: Place) -> tuple[PullPolicy, float]:
-    told = place.text()
-    if (policy := _PULL_POLICIES.get(told)) is not None:
+    text = place.text()
+    if (policy := _PULL_POLICIES.get(text)) is not None:
         return policy, 0.0
-    age = _REFRESH_AFTER.get(told, told.removeprefix("every_"))
-    if told in _REFRESH_AFTER or told.startswith("every_"):
+    age = _REFRESH_AFTER.get(text, text.removeprefix("every_"))
+    if text in _REFRESH_AFTER or text.startswith("every_"):
         after = place.read_as(age).duration()
         return PullPolicy.REFRESH, after
     place.fault(
-        f"{told!r} is not a pull policy",
+        f"{text!r} is not a pull policy",
         "write always, missing, never, daily, weekly, every_12h or build",
     )
     return PullPolicy.MISSING, 0.0
 
 
 def _stop_signal(place: Place) -> str:
-    told = place.text()
-    if told and _SIGNAL.fullmatch(told) is None:
-        place.fault(f"{told!r} is not a signal", "write it as SIGTERM or 15")
-    return told
+    text = place.text()
+    if text and _SIGNAL.fullmatch(text) is None:
+        place.fault(f"{text!r} is not a signal", "write it as SIGTERM or 15")
+    return text
 
 
 def _extra_hosts(place: Place) -> tuple[tuple[str, str], ...]:
@@ -150,8 +150,8 @@ def _extra_hosts(place: Place) -> tuple[tuple[str, str], ...]:
     if not isinstance(place.value, list):
         return tuple(
             (name, address)
-            for name, told in place.entries()
-            for address in (told.texts() if isinstance(told.value, list) else (told.text(),))
+            for name, entry in place.entries()
+            for address in (entry.texts() if isinstance(entry.value, list) else (entry.text(),))
         )
     pairs: list[tuple[str, str]] = []
     for item in place.items():
@@ -192,10 +192,10 @@ def _security(service: Place) -> Security:
 
 def _security_options(place: Place) -> tuple[str, ...]:
     """Return the options; the engine takes the text of a seccomp profile, not its file."""
-    return tuple(_with_profile(each) for each in place.items())
+    return tuple(_inline_seccomp_profile(item) for item in place.items())
 
 
-def _with_profile(place: Place) -> str:
+def _inline_seccomp_profile(place: Place) -> str:
     path = seccomp_file(place.text())
     if path is None:
         return place.text()

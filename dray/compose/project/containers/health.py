@@ -1,4 +1,4 @@
-"""Converts health checks and lifecycle hooks."""
+"""Converts a service's `healthcheck`, lifecycle hooks and `environment` to the model."""
 
 from __future__ import annotations
 
@@ -78,9 +78,9 @@ def _hook(place: Place) -> Hook:
 def environment(place: Place) -> tuple[EnvVar, ...]:
     """Return the variables of an `environment`; null removes one that the image sets."""
     if isinstance(place.value, list):
-        told = (text.partition("=") for text in place.texts())
-        values = {name: value if equals else None for name, equals, value in told}
+        pairs = (text.partition("=") for text in place.texts())
+        values = {name: value if equals else None for name, equals, value in pairs}
     else:
-        values = {name: each.text() if each.is_given else None for name, each in place.entries()}
+        values = {name: entry.text() if entry.is_given else None for name, entry in place.entries()}
     place.mark()
     return tuple(EnvVar(name, value) for name, value in sorted(values.items()))

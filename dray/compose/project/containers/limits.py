@@ -1,4 +1,4 @@
-"""Converts resource limits, reservations and devices."""
+"""Converts a service's resource limits, reservations and devices to the model."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ _LIMIT_KEYS: Final = frozenset(
 )
 _RESERVING_KEYS: Final = frozenset({"gpus", "mem_reservation", "pids_limit"})
 _GPU: Final = "gpu"
-_NAMED_PERIOD_US: Final = 1_000_000
+_MICROSECONDS_PER_S: Final = 1_000_000
 
 
 def limits(service: Place) -> ResourceLimits:
@@ -97,20 +97,20 @@ def _microseconds(place: Place) -> int | None:
     if text.lstrip("+-").isdecimal():
         return place.maybe_whole()
     duration_s = place.maybe_duration()
-    return None if duration_s is None else int(Decimal(str(duration_s)) * _NAMED_PERIOD_US)
+    return None if duration_s is None else int(Decimal(str(duration_s)) * _MICROSECONDS_PER_S)
 
 
 def _ulimits(place: Place) -> tuple[Ulimit, ...]:
-    found: list[Ulimit] = []
-    for name, told in place.entries():
-        if isinstance(told.value, dict):
-            soft, hard = told.at("soft").whole(), told.at("hard").whole()
+    result: list[Ulimit] = []
+    for name, entry in place.entries():
+        if isinstance(entry.value, dict):
+            soft, hard = entry.at("soft").whole(), entry.at("hard").whole()
         else:
-            soft = hard = told.whole()
+            soft = hard = entry.whole()
         if hard != -1 and (soft > hard or soft == -1):
-            told.fault(f"the soft limit {soft} is above the hard one, {hard}")
-        found.append(Ulimit(name, soft, hard))
-    return tuple(found)
+            entry.fault(f"the soft limit {soft} is above the hard one, {hard}")
+        result.append(Ulimit(name, soft, hard))
+    return tuple(result)
 
 
 def _blkio(place: Place) -> BlkioLimits | None:
@@ -127,14 +127,14 @@ def _blkio(place: Place) -> BlkioLimits | None:
 
 
 def _rates(place: Place, key: str) -> tuple[BlkioDeviceRate, ...]:
-    """Return rates by device; the official tool prints these keys with a capital letter."""
-    found: list[BlkioDeviceRate] = []
+    """Return rates by device; Docker Compose prints these keys with a capital letter."""
+    result: list[BlkioDeviceRate] = []
     for item in place.items():
         path = item.at("path").text() or item.at("Path").text()
         lower, upper = item.at(key), item.at(key.capitalize())
-        told = lower if lower.is_given else upper
-        found.append(BlkioDeviceRate(path, told.maybe_size() or 0))
-    return tuple(found)
+        rate = lower if lower.is_given else upper
+        result.append(BlkioDeviceRate(path, rate.maybe_size() or 0))
+    return tuple(result)
 
 
 def devices(place: Place) -> tuple[DeviceMapping, ...]:
@@ -151,29 +151,29 @@ def _device(place: Place) -> DeviceMapping:
 
 
 def reservations(service: Place) -> ResourceReservations:
-    """Return what placement sets aside for one replica, less what `x-dray` adds."""
-    told = service.at("deploy", "resources", "reservations")
-    if not told.is_given and not service.has_any(_RESERVING_KEYS):
+    """Return the reservations of one replica, without those from `x-dray`."""
+    reserved = service.at("deploy", "resources", "reservations")
+    if not reserved.is_given and not service.has_any(_RESERVING_KEYS):
         pids_limit = service.at("deploy", "resources", "limits", "pids").maybe_whole()
         return ResourceReservations(pids=max(pids_limit or 0, 0))
-    memory = told.at("memory").maybe_size()
+    memory = reserved.at("memory").maybe_size()
     memory_older = service.at("mem_reservation").maybe_size()
     pids = service.at("deploy", "resources", "limits", "pids").maybe_whole()
     requests = [
-        *(_request(item, is_gpu=True) for item in service.at("gpus").items()),
-        *(_request(item) for item in told.at("devices").items()),
+        *(_device_request(item, is_gpu=True) for item in service.at("gpus").items()),
+        *(_device_request(item) for item in reserved.at("devices").items()),
     ]
     return ResourceReservations(
-        cpu_millis=told.at("cpus").maybe_cpus() or 0,
+        cpu_millis=reserved.at("cpus").maybe_cpus() or 0,
         memory_bytes=(memory if memory is not None else memory_older) or 0,
         pids=max(pids or service.at("pids_limit").maybe_whole() or 0, 0),
-        gpu=_gpus([each for each in requests if _GPU in each.capabilities]),
-        generic=_generic(told.at("generic_resources")),
+        gpu=_gpus([request for request in requests if _GPU in request.capabilities]),
+        generic=_generic(reserved.at("generic_resources")),
         devices=tuple(requests),
     )
 
 
-def _request(place: Place, *, is_gpu: bool = False) -> DeviceRequest:
+def _device_request(place: Place, *, is_gpu: bool = False) -> DeviceRequest:
     ids = place.at("device_ids").texts()
     capabilities = place.at("capabilities").texts()
     if is_gpu and _GPU not in capabilities:
@@ -209,19 +209,19 @@ def _device_count(place: Place, *, has_ids: bool) -> int:
 
 def _gpus(requests: list[DeviceRequest]) -> GpuRequest | None:
     """Return how many GPUs placement counts; "all" is one."""
-    counts = [len(each.device_ids) or max(each.count, 1) for each in requests]
+    counts = [len(request.device_ids) or max(request.count, 1) for request in requests]
     return GpuRequest(count=sum(counts)) if counts else None
 
 
 def _generic(place: Place) -> tuple[GenericResource, ...]:
-    found: dict[str, int] = {}
+    result: dict[str, int] = {}
     for item in place.items():
-        told = item.at("discrete_resource_spec")
-        kind, quantity = told.at("kind").text(), told.at("value").whole()
+        spec = item.at("discrete_resource_spec")
+        kind, quantity = spec.at("kind").text(), spec.at("value").whole()
         if not kind:
             item.fault("has no kind", "add discrete_resource_spec: {kind: …, value: …}")
         elif quantity < 1:
-            told.at("value").fault(f"{quantity} is not a quantity", "write 1 or more")
+            spec.at("value").fault(f"{quantity} is not a quantity", "write 1 or more")
         else:
-            found[kind] = found.get(kind, 0) + quantity
-    return tuple(GenericResource(kind, quantity) for kind, quantity in sorted(found.items()))
+            result[kind] = result.get(kind, 0) + quantity
+    return tuple(GenericResource(kind, quantity) for kind, quantity in sorted(result.items()))

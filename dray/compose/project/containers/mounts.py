@@ -1,4 +1,4 @@
-"""Converts the mounts of a service."""
+"""Converts a service's volumes, tmpfs mounts, configs and secrets to the model's mounts."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ def mounts(service: Place) -> tuple[Mount, ...]:
     """Return `volumes`, then `tmpfs`, in the file's order."""
     listed = [_mount(item) for item in service.at("volumes").items()]
     temporary = [_tmpfs(item) for item in _tmpfs_items(service.at("tmpfs"))]
-    found = (*(mount for mount in listed if mount is not None), *temporary)
-    _check_targets(service, found)
-    return found
+    result = (*(mount for mount in listed if mount is not None), *temporary)
+    _check_targets(service, result)
+    return result
 
 
-def _check_targets(service: Place, found: tuple[Mount, ...]) -> None:
+def _check_targets(service: Place, all_mounts: tuple[Mount, ...]) -> None:
     seen: set[str] = set()
-    for mount in found:
+    for mount in all_mounts:
         target = posixpath.normpath(mount.target) if mount.target else ""
         if target in seen:
             service.at("volumes").fault(f"two file systems are mounted at {target}")
@@ -41,11 +41,11 @@ def _check_targets(service: Place, found: tuple[Mount, ...]) -> None:
 
 
 def _mount(place: Place) -> Mount | None:
-    told = place.at("type").text()
-    kind = _KINDS.get(told)
+    text = place.at("type").text()
+    kind = _KINDS.get(text)
     if kind is None:
         place.at("type").fault(
-            f"{told!r} is not a type of mount", "write volume, bind, tmpfs or image"
+            f"{text!r} is not a type of mount", "write volume, bind, tmpfs or image"
         )
         place.mark()
         return None
@@ -54,16 +54,16 @@ def _mount(place: Place) -> Mount | None:
         target.fault(f"{target.text()!r} is not an absolute path")
     for key in _OPTION_KEYS:
         options = place.at(key)
-        if options.value and key != told and not (key == "volume" and told == "cluster"):
-            _other_options(options, told)
+        if options.value and key != text and not (key == "volume" and text == "cluster"):
+            _ignore_foreign_options(options, text)
     source = place.at("source").text()
     if not source and kind in (MountKind.BIND, MountKind.IMAGE):
-        place.fault(f"a {told} mount needs a source", "add `source:`")
+        place.fault(f"a {text} mount needs a source", "add `source:`")
     if source and kind is MountKind.TMPFS:
         place.at("source").fault("a tmpfs mount takes no source")
     bind = _bind(place.at("bind")) if kind is MountKind.BIND else None
     if kind is MountKind.VOLUME and source and place.at("bind", "selinux").value:
-        # `name:/path:Z`: Docker labels the volume's files as it does those of a folder.
+        # `name:/path:Z`: Docker labels the volume's files as it does those of a directory.
         bind = BindOptions(selinux=_selinux(place.at("bind")))
     return Mount(
         kind=kind,
@@ -80,21 +80,21 @@ def _mount(place: Place) -> Mount | None:
     )
 
 
-def _other_options(place: Place, kind: str) -> None:
+def _ignore_foreign_options(place: Place, kind: str) -> None:
     """Note options that another kind of mount has. `:z` and `:Z` are for named volumes, too."""
-    said = [key for key, option in place.entries() if option.value not in (None, "", False)]
+    keys = [key for key, option in place.entries() if option.value not in (None, "", False)]
     if place.name == "bind" and kind == "volume":
-        said = [key for key in said if key not in ("selinux", "create_host_path")]
-    if said:
-        place.at(said[0]).ignore(f"this option is for {place.name} mounts")
+        keys = [key for key in keys if key not in ("selinux", "create_host_path")]
+    if keys:
+        place.at(keys[0]).ignore(f"this option is for {place.name} mounts")
     place.mark()
 
 
 def _selinux(place: Place) -> str:
-    told = place.at("selinux").text()
-    if told not in ("", "z", "Z"):
-        place.at("selinux").fault(f"{told!r} is not an SELinux label", "write z or Z")
-    return told
+    text = place.at("selinux").text()
+    if text not in ("", "z", "Z"):
+        place.at("selinux").fault(f"{text!r} is not an SELinux label", "write z or Z")
+    return text
 
 
 def _bind(place: Place) -> BindOptions:
@@ -137,7 +137,7 @@ def _tmpfs(place: Place) -> Mount:
 
 
 def _mode(place: Place) -> int | None:
-    """Return permissions: text is octal, as the official tool prints them; a number is itself."""
+    """Return permissions: text is octal, as Docker Compose prints them; a number is itself."""
     if not place.is_given:
         return None
     value = place.value
@@ -154,16 +154,16 @@ def _mode(place: Place) -> int | None:
 
 
 def file_mounts(place: Place, folder: str) -> tuple[FileMount, ...]:
-    """Return configs or secrets as files; a target without a folder is placed in `folder`."""
+    """Return configs or secrets as files; a target without a directory is placed in `folder`."""
     return tuple(_file_mount(item, folder) for item in place.items())
 
 
-def _file_mount(place: Place, folder: str) -> FileMount:
+def _file_mount(place: Place, directory: str) -> FileMount:
     source = place.at("source").text()
     mode = _mode(place.at("mode"))
     return FileMount(
         source=source,
-        target=posixpath.join(folder, place.at("target").text() or source),
+        target=posixpath.join(directory, place.at("target").text() or source),
         uid=place.at("uid").text(),
         gid=place.at("gid").text(),
         mode=0o444 if mode is None else mode,

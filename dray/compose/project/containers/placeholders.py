@@ -1,4 +1,4 @@
-"""Marks the services in which placeholders such as `{{.Task.Slot}}` are to be filled in."""
+"""Sets the `placeholders` flag on services that use templates such as `{{.Task.Slot}}`."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ __all__ = ["with_placeholders"]
 def with_placeholders(project: ProjectSpec) -> ProjectSpec:
     """Return a project whose containers say whether they have placeholders.
 
-    Those without any stay as they were before there were placeholders, and run on any node.
+    Services without any keep the spec that they had in earlier releases, and run on any node.
     """
-    volumes = {each.key: each for each in project.volumes}
-    configs = {each.key for each in project.configs if each.template_driver}
-    secrets = {each.key for each in project.secrets if each.template_driver}
+    volumes = {volume.key: volume for volume in project.volumes}
+    configs = {config.key for config in project.configs if config.template_driver}
+    secrets = {secret.key for secret in project.secrets if secret.template_driver}
 
     def marked(service: ServiceSpec) -> ServiceSpec:
         container = service.task.container
@@ -26,8 +26,8 @@ def with_placeholders(project: ProjectSpec) -> ProjectSpec:
             for mount in container.mounts
             if mount.kind is MountKind.VOLUME and mount.source in volumes
         ]
-        has_files = not configs.isdisjoint(each.source for each in container.configs)
-        has_files |= not secrets.isdisjoint(each.source for each in container.secrets)
+        has_files = not configs.isdisjoint(config.source for config in container.configs)
+        has_files |= not secrets.isdisjoint(secret.source for secret in container.secrets)
         if not has_files and not is_template(container, mounted):
             return service
         container = replace(container, placeholders=True)

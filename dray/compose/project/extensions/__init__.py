@@ -1,1 +1,1 @@
-"""Converts what dray adds to Compose: `x-dray`, `x-ports`, and labels that mean the same."""
+"""Converts dray's Compose extensions: `x-dray`, `x-ports`, and equivalent Swarm labels."""

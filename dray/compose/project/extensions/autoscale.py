@@ -1,4 +1,4 @@
-"""Reads how a service is scaled automatically: by `x-dray.autoscale`, or by labels.
+"""Reads a service's autoscaling settings from `x-dray.autoscale` or from labels.
 
 The labels are those of docker-swarm-autoscaler: `swarm.autoscaler: "true"` with
 `swarm.autoscaler.minimum` and `.maximum`. That program adds a replica when each uses more than 85 %
@@ -20,7 +20,7 @@ _REPLICAS_MAX: Final = 1_000_000
 
 
 def autoscale(place: Place) -> Autoscale | None:
-    """Return what `x-dray.autoscale` says, whose words were checked; None: nothing."""
+    """Convert `x-dray.autoscale`, which is already validated; None if it is absent."""
     if not place.is_given:
         return None
     prometheus, queue = place.at("prometheus"), place.at("queue")
@@ -58,7 +58,7 @@ def autoscale_by_labels(service: Place, extensions: ServiceExtensions) -> Autosc
     if high is None:
         label.ignore(f"there would be no upper limit; add the label {LABEL}.maximum")
         return None
-    low = min(max(1, low or 1), high)  # from 0 that program finds no way back
+    low = min(max(1, low or 1), high)  # that program cannot scale up from 0
     return Autoscale(low, high, _CPU_PERCENT)
 
 

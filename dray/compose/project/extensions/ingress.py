@@ -1,4 +1,4 @@
-"""Converts routes: `x-dray.ingress`, and `x-ports` as Uncloud writes it.
+"""Converts ingress routes from `x-dray.ingress` and from Uncloud's `x-ports`.
 
 `shop.example.com:8000/https` is a route, `53:5353/udp@host` a port of the nodes that run the
 service.
@@ -32,9 +32,9 @@ _AS_PORTS: Final = "publish it under `ports`, or write PORT:PORT/tcp@host"
 
 
 def route_places(service: Place) -> list[Place]:
-    """Return where a service has its routes, in the order of `routes`.
+    """Return the config entries of a service's routes, in the order of `routes`.
 
-    What something is wrong with is left out, as it is there.
+    Invalid entries are skipped, as in `routes`.
     """
     others = [each for each in service.at(UNCLOUD_KEY).items() if not _is_on_host(each)]
     sheet = service.sheet
@@ -48,17 +48,17 @@ def route_places(service: Place) -> list[Place]:
 def routes(service: Place) -> tuple[IngressRoute, ...]:
     """Return a service's routes; what is wrong is noted.
 
-    To be called after `service_extensions`, which has checked the words of `x-dray`.
+    Call it after `service_extensions`, which validates `x-dray`.
     """
-    found = [_route(place) for place in route_places(service)]
-    return tuple(each for each in found if each is not None)
+    parsed = [_route(place) for place in route_places(service)]
+    return tuple(route for route in parsed if route is not None)
 
 
 def host_ports(service: Place) -> tuple[PublishedPort, ...]:
     """Return the ports that `x-ports` publishes on the nodes that run the service."""
     places = [each for each in service.at(UNCLOUD_KEY).items() if _is_on_host(each)]
-    found = [_host_port(place) for place in places]
-    return tuple(each for each in found if each is not None)
+    parsed = [_host_port(place) for place in places]
+    return tuple(port for port in parsed if port is not None)
 
 
 def _is_on_host(place: Place) -> bool:
@@ -88,42 +88,42 @@ def _route(place: Place) -> IngressRoute | None:
 
 
 def _short_route(place: Place) -> IngressRoute | None:
-    """Return the route of a text such as `shop.example.com:8000/https`."""
-    told = place.text()
-    found = _ROUTE.fullmatch(told)
-    scheme = _SCHEMES.get(found["scheme"] or "") if found else None
-    if found is None:
-        _refuse(place, f"{told!r} is not a route", "write HOST:PORT/https or HOST:PORT/http")
+    """Return the route of a string such as `shop.example.com:8000/https`."""
+    text = place.text()
+    match = _ROUTE.fullmatch(text)
+    scheme = _SCHEMES.get(match["scheme"] or "") if match else None
+    if match is None:
+        _refuse(place, f"{text!r} is not a route", "write HOST:PORT/https or HOST:PORT/http")
     elif scheme is None:
-        _refuse(place, f"/{found['scheme']} cannot be used with a host name", _AS_PORTS)
-    elif not found["host"]:
+        _refuse(place, f"/{match['scheme']} cannot be used with a host name", _AS_PORTS)
+    elif not match["host"]:
         _refuse(
-            place, "it has no host name", f"write HOST:{told}: dray does not generate public names"
+            place, "it has no host name", f"write HOST:{text}: dray does not generate public names"
         )
     else:
-        return IngressRoute(found["host"].lower(), int(found["port"]), scheme=scheme)
+        return IngressRoute(match["host"].lower(), int(match["port"]), scheme=scheme)
     return None
 
 
 def _host_port(place: Place) -> PublishedPort | None:
-    told = place.text()
-    found = _PUBLISHED.fullmatch(told.removesuffix(_ON_HOST))
+    text = place.text()
+    match = _PUBLISHED.fullmatch(text.removesuffix(_ON_HOST))
     if (
-        found is None
-        or not all(1 <= int(found[each]) <= _PORT_MAX for each in ("published", "port"))
-        or not is_address(found["ip"] or "0.0.0.0")  # noqa: S104 - checked, not bound
+        match is None
+        or not all(1 <= int(match[each]) <= _PORT_MAX for each in ("published", "port"))
+        or not is_address(match["ip"] or "0.0.0.0")  # noqa: S104 - checked, not bound
     ):
-        _refuse(place, f"{told!r} is not a port of a node", "write it as 53:5353/udp@host")
+        _refuse(place, f"{text!r} is not a port of a node", "write it as 53:5353/udp@host")
         return None
     return PublishedPort(
-        int(found["port"]),
-        int(found["published"]),
-        protocol=PortProtocol[(found["protocol"] or "tcp").upper()],
+        int(match["port"]),
+        int(match["published"]),
+        protocol=PortProtocol[(match["protocol"] or "tcp").upper()],
         mode=PublishMode.HOST,
-        host_ip=found["ip"] or "",
+        host_ip=match["ip"] or "",
     )
 
 
 def _refuse(place: Place, message: str, hint: str) -> None:
-    """Note what is wrong: with words of dray's own the file is rejected."""
+    """Record an error; below `x-dray` it rejects the file, elsewhere it is a fault."""
     (place.problem if KEY in place.path else place.fault)(message, hint)

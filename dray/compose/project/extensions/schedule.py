@@ -1,7 +1,7 @@
-"""Reads when a job runs: `x-dray.schedule`, or the labels of swarm-cronjob.
+"""Parses and validates a job's cron schedule, from `x-dray.schedule` or swarm-cronjob labels.
 
-Those labels mean what swarm-cronjob makes of them on Docker Swarm, which is why a tick replaces a
-run that is under way unless `skip-running` says otherwise.
+The labels behave as with swarm-cronjob on Docker Swarm: a due run replaces an active one, unless
+`skip-running` is set.
 """
 
 from __future__ import annotations
@@ -56,10 +56,10 @@ class Timing:
     """When a job runs, as `ServiceExtensions` has it.
 
     Attributes:
-        schedule: Its ticks; empty: it is no such job.
-        timezone: Where they are read.
-        overlap: What a tick does while an earlier run is under way.
-        missed: What becomes of missed ticks.
+        schedule: Its cron expression; empty: it is not a scheduled job.
+        timezone: The time zone of the schedule.
+        overlap: What happens when a run is due while the previous one is active.
+        missed: What happens to missed runs.
         replicas: Tasks of a run, where a label says it; None: `deploy.replicas` does.
     """
 
@@ -71,16 +71,16 @@ class Timing:
 
 
 def told_timing(place: Place) -> Timing:
-    """Return what `x-dray.schedule` says; its words were checked."""
+    """Convert `x-dray.schedule`, whose keys are already validated."""
     if not place.is_given:
         return Timing()
     if isinstance(place.value, str):
         schedule, timezone = _schedule(place)
         return Timing(schedule, timezone)
     schedule, timezone = _schedule(place.at("cron"))
-    told = place.at("timezone")
-    if told.is_given:
-        timezone = _zone(told, told.text())
+    zone = place.at("timezone")
+    if zone.is_given:
+        timezone = _zone(zone, zone.text())
     return Timing(
         schedule,
         timezone,
@@ -122,9 +122,9 @@ def _schedule(place: Place) -> tuple[str, str]:
         timezone, text = _zone(place, match[1]), match[2]
     text = _CRON_NAMES.get(text.lower(), text)
     text = text if text.startswith("@") else " ".join(text.replace("?", "*").split())
-    wrong = schedule_problem(text)
-    if wrong:
-        place.problem(wrong, _HINT)
+    problem = schedule_problem(text)
+    if problem:
+        place.problem(problem, _HINT)
     elif text.startswith(_EVERY):
         text = f"{_EVERY}{int(parse_duration(text.removeprefix(_EVERY).strip()))}s"
     return text, timezone
@@ -137,7 +137,7 @@ def _zone(place: Place, name: str) -> str:
 
 
 def schedule_problem(text: str) -> str:
-    """Return what is wrong with the times of a job; the empty text when nothing is."""
+    """Return why a schedule is invalid, or "" if it is valid."""
     if len(text) > _LENGTH_MAX:
         return f"has {len(text)} characters; the limit is {_LENGTH_MAX}"
     if text == ONLY_BY_HAND:
@@ -160,12 +160,12 @@ def schedule_problem(text: str) -> str:
 
 
 def _first_of(part: str, low: int, names: tuple[str, ...]) -> int:
-    """Return the first number of a part that is right."""
+    """Return the first number of a valid cron part."""
     return _cron_value(part.partition("/")[0].partition("-")[0], low, names) or low
 
 
 def _months(field: str) -> Iterator[int]:
-    """Yield the months of a field that is right."""
+    """Yield the months of a valid cron field."""
     for part in field.split(","):
         span, _, step = part.partition("/")
         first, last = _first_of(part, 1, _MONTHS), span.partition("-")[2]

@@ -1,7 +1,7 @@
-"""Converts `x-dray` of a service and of the project.
+"""Validates and converts the `x-dray` sections of a service and of the project.
 
-Read strictly: an unknown word, a value of the wrong type or out of bounds, and words that
-contradict each other or the service are problems with a position.
+Validation is strict: unknown keys, wrong types, out-of-range values, and keys that contradict each
+other or the service are errors with a source position.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ _TARGETS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class ProjectExtensions:
-    """`x-dray` of the project: how it is packed, whether all of it or nothing, its labels."""
+    """The project's `x-dray` settings: packing policy, gang scheduling and labels."""
 
     policy: PackingPolicy = PackingPolicy.INHERIT
     gang: bool = False
@@ -84,7 +84,7 @@ def project_extensions(place: Place) -> ProjectExtensions:
 
 
 def service_extensions(service: Place) -> ServiceExtensions:
-    """Return what `x-dray` of a service says; nothing of it when a part is wrong."""
+    """Convert a service's `x-dray`; return the defaults if any part is invalid."""
     place = service.at(KEY)
     place.mark()
     if not place.is_given or not check(place, SERVICE_WORDS):
@@ -112,15 +112,15 @@ def service_extensions(service: Place) -> ServiceExtensions:
         canary=canary(place),
         failover_delay_s=place.at("failover_delay").maybe_duration(),
     )
-    _check_together(service, place, extensions)
+    _check_consistency(service, place, extensions)
     return extensions
 
 
 def reservations(service: Place, told: ResourceReservations) -> ResourceReservations:
     """Return the reservations with what `x-dray` adds: disk, and which GPUs.
 
-    To be called after `service_extensions`, which has checked the words; nothing is added when one
-    is wrong.
+    Call it after `service_extensions`, which validates the keys; nothing is added if one is
+    invalid.
     """
     place = service.at(KEY)
     if not place.is_given or place.path in place.sheet.above_noted:
@@ -143,16 +143,16 @@ def reservations(service: Place, told: ResourceReservations) -> ResourceReservat
 def wants_engine_socket(service: Place) -> bool:
     """Return whether Docker's socket is to be that of the node's engine.
 
-    To be called after `service_extensions`, which has checked the words.
+    Call it after `service_extensions`, which validates the keys.
     """
     return service.at(KEY, "docker_socket").value == "engine"
 
 
-# ---- the words -----------------------------------------------------------------------------------
+# ---- validation ----------------------------------------------------------------------------------
 
 
 def check(place: Place, words: tuple[Word, ...]) -> bool:
-    """Return whether a mapping holds only these words with values they take; note what is wrong."""
+    """Validate a mapping against key definitions; record errors and return whether it is valid."""
     before = len(place.sheet.problems)
     if not place.is_given:
         return True
@@ -162,7 +162,7 @@ def check(place: Place, words: tuple[Word, ...]) -> bool:
     known = {word.name: word for word in words}
     for key, value in place.entries():
         if place.sheet.is_full:
-            return False  # what to suggest takes time to find
+            return False  # suggestions are slow to compute
         word = known.get(key)
         if word is None:
             value.problem("is not a key of x-dray", suggestion(key, known))
@@ -177,7 +177,7 @@ def check(place: Place, words: tuple[Word, ...]) -> bool:
 
 
 def suggestion(key: str, known: Mapping[str, object]) -> str:
-    """Return "did you mean …?", or which words there are."""
+    """Return "did you mean …?", or the list of valid keys."""
     near = difflib.get_close_matches(key.lower().replace("-", "_"), known, n=1, cutoff=0.6)
     return f"did you mean {near[0]}?" if near else "valid are " + ", ".join(known)
 
@@ -201,9 +201,9 @@ def _check_value(place: Place, word: Word) -> None:
         case Kind.SIZE:
             _size(place)
         case Kind.TEXTS:
-            _check_texts(place)
+            _check_strings(place)
         case Kind.WHOLES:
-            _check_wholes(place, word)
+            _check_integers(place, word)
         case Kind.LABELS:
             _check_labels(place)
         case Kind.MAPPING:
@@ -218,17 +218,17 @@ def _check_value(place: Place, word: Word) -> None:
 
 
 def _check_number(place: Place, word: Word) -> None:
-    value = _interpolated(place.value)
-    is_whole = isinstance(value, int) and not isinstance(value, bool)
-    if not is_whole and (word.kind is not Kind.NUMBER or not isinstance(value, float)):
+    value = _to_number(place.value)
+    is_integer = isinstance(value, int) and not isinstance(value, bool)
+    if not is_integer and (word.kind is not Kind.NUMBER or not isinstance(value, float)):
         kind = "a number" if word.kind is Kind.NUMBER else "a whole number"
         place.problem(f"must be {kind}, not {place.value!r}")
     elif not word.low <= value <= word.high:  # type: ignore[operator]
         place.problem(f"{value} is outside {word.low:g} to {word.high:g}")
 
 
-def _interpolated(value: object) -> object:
-    """Return the number of a text: what a variable is replaced by is always text."""
+def _to_number(value: object) -> object:
+    """Convert a numeric string to a number; interpolated values are always strings."""
     if not isinstance(value, str) or _NUMBER.fullmatch(value) is None:
         return value
     return float(value) if "." in value else int(value)
@@ -246,7 +246,7 @@ def _size(place: Place) -> int | None:
         return None
 
 
-def _check_texts(place: Place) -> None:
+def _check_strings(place: Place) -> None:
     if not isinstance(place.value, list):
         place.problem("must be a list")
         return
@@ -257,7 +257,7 @@ def _check_texts(place: Place) -> None:
             item.problem(f"must be text, not {item.value!r}")
 
 
-def _check_wholes(place: Place, word: Word) -> None:
+def _check_integers(place: Place, word: Word) -> None:
     if not isinstance(place.value, list):
         place.problem("must be a list", f"write {word.name}: [{place.value}]"[:80])
         return
@@ -289,12 +289,12 @@ def _check_rules(place: Place, word: Word) -> None:
             item.problem(f"must be text or a mapping, not {item.value!r}")
 
 
-# ---- their values --------------------------------------------------------------------------------
+# ---- conversion ----------------------------------------------------------------------------------
 
 
 def _affinities(place: Place, *, is_anti: bool) -> list[Affinity]:
-    found = [_affinity(item, is_anti=is_anti) for item in place.items()]
-    return [each for each in found if each is not None]
+    parsed = [_affinity(item, is_anti=is_anti) for item in place.items()]
+    return [affinity for affinity in parsed if affinity is not None]
 
 
 def _affinity(place: Place, *, is_anti: bool) -> Affinity | None:
@@ -302,8 +302,8 @@ def _affinity(place: Place, *, is_anti: bool) -> Affinity | None:
         return Affinity(AffinityTarget.SERVICE, place.text(), anti=is_anti)
     named = [word for word in _TARGETS if place.at(word).is_given]
     if len(named) != 1:
-        told = " and ".join(named) or "nothing"
-        place.problem(f"has {told}, and needs exactly one", f"name one of {', '.join(_TARGETS)}")
+        given = " and ".join(named) or "nothing"
+        place.problem(f"has {given}, and needs exactly one", f"name one of {', '.join(_TARGETS)}")
         return None
     target = _TARGETS[named[0]]
     key, value = place.at(named[0]).text(), ""
@@ -331,8 +331,8 @@ def _toleration(place: Place) -> Toleration:
     return Toleration(place.at("key").text(), place.at("value").text(), effect)
 
 
-def _check_together(service: Place, place: Place, extensions: ServiceExtensions) -> None:
-    """Note words that contradict each other or what Compose says of the service."""
+def _check_consistency(service: Place, place: Place, extensions: ServiceExtensions) -> None:
+    """Record keys that contradict each other or the service's Compose settings."""
     mode = service.at("deploy", "mode").value or "replicated"
     if extensions.autoscale is not None:
         if mode != "replicated" or extensions.schedule:

@@ -1,1 +1,1 @@
-"""Says in other terms what a cluster does differently from one engine."""
+"""Rewrites Compose features that assume a single Docker engine into cluster equivalents."""

@@ -1,7 +1,7 @@
-"""Lets all runs of a job have the volume whose name depends on its service.
+"""Expands `{{.Service.Name}}` in a job's volume names, so that all its runs share the volume.
 
-A run is a service of its own, such as `backup-run-17`. So `{{.Service.Name}}` in the name of a
-volume would give each run an empty one.
+Each run is a separate service, such as `backup-run-17`, and would otherwise get an empty volume of
+its own.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dray.templates.swarm import service_id, service_name
 
 __all__ = ["with_job_volumes"]
 
-_OF_SERVICE: Final = re.compile(r"{{\s*\.Service\.(Name|ID)\s*}}")
+_SERVICE_PLACEHOLDER: Final = re.compile(r"{{\s*\.Service\.(Name|ID)\s*}}")
 
 
 def with_job_volumes(project: ProjectSpec) -> ProjectSpec:
@@ -32,8 +32,8 @@ def with_job_volumes(project: ProjectSpec) -> ProjectSpec:
     }
 
     def named(template: str, job: str) -> str:
-        told = {"Name": service_name(project.name, job), "ID": service_id(project.name, job)}
-        return _OF_SERVICE.sub(lambda found: told[found[1]], template)
+        values = {"Name": service_name(project.name, job), "ID": service_id(project.name, job)}
+        return _SERVICE_PLACEHOLDER.sub(lambda match: values[match[1]], template)
 
     volumes = tuple(
         replace(volume, name=named(volume.name, jobs[volume.key])) if volume.key in jobs else volume

@@ -1,7 +1,7 @@
-"""Makes the steps of `pre_start` jobs that their service waits for.
+"""Converts a service's `pre_start` steps into jobs that the service depends on.
 
-Docker Compose runs each one once for all replicas, in order, before the service starts, and again
-when something of it has changed. Jobs of a cluster do just that.
+Docker Compose runs each step once for all replicas, in order, before the service starts, and again
+when it changes. Jobs behave the same way.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ _KEY: Final = "pre_start"
 
 
 def with_jobs(place: Place, service: ServiceSpec) -> tuple[ServiceSpec, ...]:
-    """Return a service behind the jobs that its `pre_start` asks for; alone without any.
+    """Return the jobs for a service's `pre_start` steps, followed by the service.
 
     Args:
         place: The service in the file.
-        service: What was made of it.
+        service: Its converted spec.
     """
     steps = place.at(_KEY)
-    if steps.value and service.mode.kind in GLOBAL_KINDS and _has_data(service):
+    if steps.value and service.mode.kind in GLOBAL_KINDS and _has_writable_mount(service):
         steps.mark()
         hint = f"write it as a service with mode: global-job, which {service.name} depends on"
         steps.fault("runs once, and each node has other data", hint)
@@ -55,21 +55,21 @@ def with_jobs(place: Place, service: ServiceSpec) -> tuple[ServiceSpec, ...]:
     for number, step in enumerate(steps.items(), start=1):
         step.at("per_replica").mark()
         before = [replace(each, restart=False) for each in service.depends_on]
-        before += [_completed(job) for job in jobs]
+        before += [_completion_dependency(job) for job in jobs]
         jobs.append(_job(step, service, number, before))
     if not jobs:
         return (service,)
-    waits_for = (*service.depends_on, *map(_completed, jobs))
+    waits_for = (*service.depends_on, *map(_completion_dependency, jobs))
     return (*jobs, replace(service, depends_on=_sorted(waits_for)))
 
 
-def _has_data(service: ServiceSpec) -> bool:
+def _has_writable_mount(service: ServiceSpec) -> bool:
     """Return whether a service writes to its node."""
     kinds = (MountKind.BIND, MountKind.VOLUME)
     return any(m.kind in kinds and not m.read_only for m in service.task.container.mounts)
 
 
-def _completed(job: ServiceSpec) -> Dependency:
+def _completion_dependency(job: ServiceSpec) -> Dependency:
     return Dependency(job.name, DependencyCondition.COMPLETED)
 
 
@@ -80,8 +80,8 @@ def _sorted(dependencies: tuple[Dependency, ...]) -> tuple[Dependency, ...]:
 def _job(step: Place, service: ServiceSpec, number: int, before: list[Dependency]) -> ServiceSpec:
     """Return the job of one step.
 
-    It is found under no name of the service, and reserves nothing: while a new version waits for
-    it, the old one still has its GPUs.
+    It has none of the service's DNS names and reserves nothing: while a new version waits for it,
+    the old one still holds its GPUs.
     """
     task, extensions = service.task, service.dray
     return ServiceSpec(
@@ -90,7 +90,7 @@ def _job(step: Place, service: ServiceSpec, number: int, before: list[Dependency
             _container(step, task.container),
             ResourceReservations(),
             RestartPolicy(RestartCondition.ON_FAILURE),
-            networks=tuple(NetworkAttachment(each.network) for each in task.networks),
+            networks=tuple(NetworkAttachment(network.network) for network in task.networks),
             network_mode=task.network_mode,
             network_mode_target=task.network_mode_target,
             links=task.links,
@@ -110,8 +110,9 @@ def _job(step: Place, service: ServiceSpec, number: int, before: list[Dependency
 def _container(step: Place, base: ContainerSpec) -> ContainerSpec:
     """Return a container that has the service's files, variables and names, as in Docker Compose.
 
-    User and folder are the service's only in its own image. Its capabilities, limits and read-only
-    root are not: the usual step gives a folder to the service's user, which takes more than it has.
+    The user and working directory are inherited only with the same image. Capabilities, limits and
+    a read-only root are not inherited: a typical step chowns a directory, which needs more
+    privileges than the service has.
     """
     reference = step.at("image").text()
     is_same = reference in ("", base.image.reference)

@@ -1,9 +1,9 @@
-"""Gives replicas that must be apart a volume each.
+"""Gives each replica its own volume when `max_replicas_per_node` spreads them over nodes.
 
-With `max_replicas_per_node` below the number of replicas, Swarm runs them on several nodes, and on
-each the name of a volume is another one: so etcd, Pi-hole or Alertmanager keep a member's data.
-Here each replica has its own, and stays where that is. The first one keeps the plain name, so that
-a service that grows keeps its data.
+With `max_replicas_per_node` below the replica count, Swarm runs replicas on several nodes, each
+with a separate volume of the same name; etcd, Pi-hole and Alertmanager keep per-member data this
+way. Here each replica gets its own volume and stays on its node. The first keeps the plain name, so
+that a service keeps its data when it is scaled up.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ __all__ = ["mounted_volumes", "with_own_volumes"]
 
 
 def with_own_volumes(project: ProjectSpec) -> ProjectSpec:
-    """Return a project in which no such replicas share a volume, unless other services do."""
+    """Return a project with per-replica volumes, except for volumes that several services use."""
     users = Counter(source for service in project.services for source in mounted_volumes(service))
     apart = {
         source

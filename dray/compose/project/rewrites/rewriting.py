@@ -1,9 +1,9 @@
-"""Puts what names a container or a network of Docker's own into terms of services.
+"""Rewrites references to containers and to Docker's built-in networks in terms of services.
 
-A cluster has no container of a given name, and Docker's own networks end at the node. What files
-mean by them is there all the same: `container:NAME` is a service of the file, `volumes_from` is its
-mounts, an external network `host` is the node's network stack, `bridge` a network of the project's
-own, and `network_mode: NAME` the network of that name.
+A cluster has no named containers, and Docker's built-in networks are local to a node. So
+`container:NAME` becomes a service of the file, `volumes_from` that service's mounts, an external
+network `host` the node's network namespace, `bridge` a network of the project, and `network_mode:
+NAME` the network of that name.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ _CONTAINER: Final = "container:"
 _SHARING_KEYS: Final = ("network_mode", "ipc", "pid")
 _BRIDGE: Final = "bridge"
 _BRIDGES: Final = (_BRIDGE, "default")  # as a `network_mode`
-_OWN: Final = ("host", "none", _BRIDGE)  # the networks that every engine has
+_BUILTIN_NETWORKS: Final = ("host", "none", _BRIDGE)  # the networks that every engine has
 _SOCKET: Final = "/var/run/docker.sock"
 _INHERITED_MAX: Final = 200_000  # services and mounts that `volumes_from` goes through, in all
-_REWRITTEN: Final = frozenset({*_SHARING_KEYS, "volumes_from", "use_api_socket"})
+_REWRITTEN_KEYS: Final = frozenset({*_SHARING_KEYS, "volumes_from", "use_api_socket"})
 
 
 @dataclass(slots=True)
@@ -44,18 +44,18 @@ class Rewritten:
 
 
 def rewritten(config: Mapping[str, Any]) -> Rewritten:
-    """Return a canonical config in terms of services. Never raises for what it says."""
+    """Rewrite a canonical config in terms of services. Never raises for its content."""
     result = Rewritten(dict(config))
     services = config.get("services")
     if not isinstance(services, dict):
         return result
-    stacks = _own_networks(config)
+    stacks = _builtin_networks(config)
     bridges = [key for key, name in stacks.items() if name == _BRIDGE]
     for key in bridges:
         del stacks[key]
-    project = _Project(str(config.get("name") or ""), services, stacks, result)
+    project = _Rewriter(str(config.get("name") or ""), services, stacks, result)
     project.bridge = bridges[0] if bridges else _BRIDGE
-    concerned = _REWRITTEN | {"networks"} if stacks else _REWRITTEN
+    concerned = _REWRITTEN_KEYS | {"networks"} if stacks else _REWRITTEN_KEYS
     result.config["services"] = {
         name: service
         if not isinstance(service, dict) or concerned.isdisjoint(service)
@@ -71,17 +71,19 @@ def rewritten(config: Mapping[str, Any]) -> Rewritten:
     return result
 
 
-def _own_networks(config: Mapping[str, Any]) -> dict[str, str]:
-    """Return the names of the external networks that are Docker's own, by their keys."""
+def _builtin_networks(config: Mapping[str, Any]) -> dict[str, str]:
+    """Return the names of external networks that are Docker's built-in ones, by their keys."""
     networks = config.get("networks")
     return {
         key: network["name"]
         for key, network in (networks.items() if isinstance(networks, dict) else ())
-        if isinstance(network, dict) and network.get("external") and network.get("name") in _OWN
+        if isinstance(network, dict)
+        and network.get("external")
+        and network.get("name") in _BUILTIN_NETWORKS
     }
 
 
-class _Project:
+class _Rewriter:
     """The services of a project while they are rewritten."""
 
     def __init__(
@@ -103,16 +105,18 @@ class _Project:
         self._inherited = 0
         self._containers: dict[str, str] = {}
         for key, service in services.items():
-            told = service.get("container_name") if isinstance(service, dict) else None
+            container_name = service.get("container_name") if isinstance(service, dict) else None
             # Without a name: what Docker Compose calls it, today and before version 2.
-            for container in (told,) if told else (f"{name}-{key}-1", f"{name}_{key}_1"):
+            for container in (
+                (container_name,) if container_name else (f"{name}-{key}-1", f"{name}_{key}_1")
+            ):
                 self._containers.setdefault(str(container), key)
 
     def service(self, name: str, told: _Service) -> _Service:
         """Return one service in terms of the others."""
         service = dict(told)
         for key in _SHARING_KEYS:
-            self._share(name, service, key)
+            self._rewrite_container_mode(name, service, key)
         if service.get("network_mode") in _BRIDGES:
             del service["network_mode"]
             service["networks"] = {self.bridge: None}
@@ -120,15 +124,15 @@ class _Project:
         elif (mode := service.get("network_mode")) and _is_network(mode):
             del service["network_mode"]
             service["networks"] = {self._key_of(mode): None}
-        self._leave_own_networks(name, service)
+        self._rewrite_builtin_networks(name, service)
         if isinstance(service.get("volumes_from"), list):
-            self._mount_of_others(name, service)
+            self._rewrite_volumes_from(name, service)
         if service.pop("use_api_socket", False) is True:
-            _add(service, [{"type": "bind", "source": _SOCKET, "target": _SOCKET}])
+            _add_mounts(service, [{"type": "bind", "source": _SOCKET, "target": _SOCKET}])
         return service
 
     def _key_of(self, network: str) -> str:
-        """Return the project's key of a network, which is made outside if the file has none."""
+        """Return the key of a network, declaring it as external if the file does not have it."""
         if network not in self._networks:
             key = network
             while key in self._networks.values():
@@ -137,14 +141,14 @@ class _Project:
             self._networks[network] = key
         return self._networks[network]
 
-    def _share(self, name: str, service: _Service, key: str) -> None:
-        """Name the service whose container is meant, which then starts first."""
+    def _rewrite_container_mode(self, name: str, service: _Service, key: str) -> None:
+        """Rewrite `container:NAME` to `service:NAME`, and depend on that service."""
         mode = service.get(key)
         if not isinstance(mode, str) or not mode.startswith(_CONTAINER):
             return
         other = self._containers.get(mode.removeprefix(_CONTAINER))
         if other is None:
-            return  # the table of treatments has the words
+            return  # the table of keys reports it
         if other == name:
             path = ("services", name, key)
             hint = f"name another service, or remove {key}"
@@ -153,26 +157,26 @@ class _Project:
             return
         service[key] = f"service:{other}"
         depends = dict(_mapping(service.get("depends_on")))
-        if other not in depends and not self._needs(other, name):
+        if other not in depends and not self._depends_on(other, name):
             depends[other] = {"condition": "service_started", "restart": True, "required": True}
             service["depends_on"] = depends
 
-    def _needs(self, name: str, other: str) -> bool:
-        """Return whether a service starts after another one."""
+    def _depends_on(self, name: str, other: str) -> bool:
+        """Return whether a service depends on another, directly or indirectly."""
         seen, waiting = {name}, [name]
         while waiting:
-            found = _mapping(_mapping(self._services.get(waiting.pop())).get("depends_on"))
-            waiting += [each for each in found if each not in seen]
-            seen.update(found)
+            dependencies = _mapping(_mapping(self._services.get(waiting.pop())).get("depends_on"))
+            waiting += [dependency for dependency in dependencies if dependency not in seen]
+            seen.update(dependencies)
         return other in seen
 
-    def _leave_own_networks(self, name: str, service: _Service) -> None:
-        """Give a service the network stack that an external network `host` or `none` stands for."""
+    def _rewrite_builtin_networks(self, name: str, service: _Service) -> None:
+        """Rewrite an external network `host` or `none` to the matching `network_mode`."""
         networks = service.get("networks")
         if not isinstance(networks, dict):
             return
-        own = [key for key in networks if key in self._stacks]
-        if not own:
+        builtin = [key for key in networks if key in self._stacks]
+        if not builtin:
             return
         others = {key: value for key, value in networks.items() if key not in self._stacks}
         if others:
@@ -182,39 +186,42 @@ class _Project:
                     ("services", name, "networks", key),
                     "has no effect: not in combination with other networks",
                 )
-                for key in own
+                for key in builtin
             ]
         else:
             del service["networks"]
-            service["network_mode"] = self._stacks[own[0]]
+            service["network_mode"] = self._stacks[builtin[0]]
 
-    def _mount_of_others(self, name: str, service: _Service) -> None:
-        """Mount what the services of `volumes_from` mount."""
-        for index, told in enumerate(service.pop("volumes_from")):
+    def _rewrite_volumes_from(self, name: str, service: _Service) -> None:
+        """Replace `volumes_from` with the mounts of those services."""
+        for index, entry in enumerate(service.pop("volumes_from")):
             path = ("services", name, "volumes_from", index)
-            source, _, mode = str(told).removeprefix(_CONTAINER).partition(":")
-            is_container = str(told).startswith(_CONTAINER)
+            source, _, mode = str(entry).removeprefix(_CONTAINER).partition(":")
+            is_container = str(entry).startswith(_CONTAINER)
             other = self._containers.get(source) if is_container else source
             if other is None or other not in self._services or other == name:
                 message = "dray does not manage this container"
                 self._result.refused.append((path, message, "name a service of the file"))
                 continue
-            found = self._mounts(other, name)
+            mounts = self._mounts(other, name)
             if self._inherited > _INHERITED_MAX:
                 message = f"the project inherits more than {_INHERITED_MAX:,} mounts"
                 self._result.refused.append((path, message, "mount volumes by name"))
                 return
-            if not found or not all(each.get("source") for each in found):
+            if not mounts or not all(mount.get("source") for mount in mounts):
                 message = f"{other} shares an anonymous volume, which no other service can mount"
                 hint = "name it under `volumes:`, and mount it in both services"
                 self._result.refused.append((path, message, hint))
                 continue
             is_read_only = "ro" in mode.split(",")
-            _add(service, [each | {"read_only": True} if is_read_only else each for each in found])
+            _add_mounts(
+                service,
+                [mount | {"read_only": True} if is_read_only else mount for mount in mounts],
+            )
 
     def _mounts(self, name: str, heir: str) -> list[dict[str, Any]]:
-        """Return the volumes and binds of a service, and of those that it has them from."""
-        found: dict[object, dict[str, Any]] = {}  # by target; the first one wins
+        """Return the volumes and binds of a service, including those from its `volumes_from`."""
+        result: dict[object, dict[str, Any]] = {}  # by target; the first one wins
         seen, pending = {heir}, [(name, False)]
         while pending and self._inherited <= _INHERITED_MAX:
             name, is_read_only = pending.pop()
@@ -227,32 +234,35 @@ class _Project:
             for mount in map(_mapping, volumes):
                 if mount.get("type") in ("bind", "volume"):
                     copy = mount | {"read_only": True} if is_read_only else dict(mount)
-                    found.setdefault(mount.get("target"), copy)
+                    result.setdefault(mount.get("target"), copy)
             for entry in reversed(sources):
                 source, _, mode = str(entry).removeprefix(_CONTAINER).partition(":")
                 if str(entry).startswith(_CONTAINER):
                     source = self._containers.get(source, "")
                 pending.append((source, is_read_only or "ro" in mode.split(",")))
-        return list(found.values())
+        return list(result.values())
 
 
 def _mapping(value: object) -> dict[str, Any]:
-    """Return a mapping; an empty one for what is none, which has been reported."""
+    """Return the value if it is a mapping, else an empty one; errors are reported elsewhere."""
     return value if isinstance(value, dict) else {}
 
 
 def _items(value: object) -> list[Any]:
-    """Return a list; an empty one for what is none, which has been reported."""
+    """Return the value if it is a list, else an empty one; errors are reported elsewhere."""
     return value if isinstance(value, list) else []
 
 
 def _is_network(mode: object) -> bool:
     """Return whether a `network_mode` is the name of a network."""
-    return isinstance(mode, str) and ":" not in mode and mode not in _OWN
+    return isinstance(mode, str) and ":" not in mode and mode not in _BUILTIN_NETWORKS
 
 
-def _add(service: _Service, mounts: list[dict[str, Any]]) -> None:
+def _add_mounts(service: _Service, mounts: list[dict[str, Any]]) -> None:
     """Add mounts to a service, whose own ones win."""
-    own = _items(service.get("volumes"))
-    taken = {each.get("target") for each in own if isinstance(each, dict)}
-    service["volumes"] = [*own, *(each for each in mounts if each.get("target") not in taken)]
+    existing = _items(service.get("volumes"))
+    taken = {mount.get("target") for mount in existing if isinstance(mount, dict)}
+    service["volumes"] = [
+        *existing,
+        *(mount for mount in mounts if mount.get("target") not in taken),
+    ]
