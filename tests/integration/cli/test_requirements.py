@@ -42,11 +42,11 @@ def number(text: str) -> tuple[int, ...]:
 
 def test_the_page_asks_for_what_the_code_asks_for() -> None:
     """Oldest versions and programs are those of the code, and the oldest ones are tested."""
-    needed = rows("What dray needs")
+    needed = rows("Requirements")
     project = tomllib.loads((releases.CHECKOUT / "pyproject.toml").read_text())["project"]
     assert needed["Python"][0] == project["requires-python"].removeprefix(">=")
     assert needed["Docker Engine"][0] == ENGINES[API_OLDEST]
-    oldest = next(iter(rows("What it was run on").values()))
+    oldest = next(iter(rows("Tested versions").values()))
     assert [needed["Docker Engine"][0], needed["etcd"][0]] == oldest[:2]
     listed = {
         program: package
@@ -59,7 +59,7 @@ def test_the_page_asks_for_what_the_code_asks_for() -> None:
 @pytest.mark.timeout(600)  # the first run on a machine makes the roots
 def test_the_page_names_the_versions_that_tests_run_on() -> None:
     """Each row says what the programs of that release say themselves."""
-    told = {name.split()[0].strip(","): cells for name, cells in rows("What it was run on").items()}
+    told = {name.split()[0].strip(","): cells for name, cells in rows("Tested versions").items()}
     assert tuple(told) == releases.SUITES
     for suite, cells in told.items():
         try:
