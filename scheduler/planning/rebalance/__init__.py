@@ -1,4 +1,4 @@
-"""Evening out the nodes: when that begins, which tasks move next, and when it is over. Pure."""
+"""Pure rebalancing logic: when a run starts, which tasks move next, and when it is finished."""
 
 from dray.scheduler.planning.rebalance.candidates import staying
 from dray.scheduler.planning.rebalance.causes import is_due

@@ -1,8 +1,8 @@
-"""Decides when the cluster looks for moves by itself.
+"""Decides when automatic rebalancing is triggered.
 
-It does when a node has joined or returned, and, if the settings name a part of the day, when that
-begins; always only while the cluster is calm. Nodes are new if the record of the leader does not
-list them: so neither a restart nor another leader makes them new again.
+It is triggered when a node joins or returns, and at the start of the configured daily time window,
+but only while the cluster is stable. A node is new if the stored moves record does not list it, so
+neither a restart nor a failover triggers rebalancing again.
 """
 
 from __future__ import annotations
@@ -19,55 +19,57 @@ from dray.views import RebalanceSettings
 
 __all__ = ["Cause", "cause_of", "is_due", "is_in_hours", "open_nodes", "still_in_use"]
 
-CALM_S: Final = 10.0  # since the last node came or went
+CALM_S: Final = 10.0  # since the last change of a node's condition
 _DAY_S: Final = 86_400.0
 _MINUTE_S: Final = 60.0
 
 
 class Cause(enum.Enum):
-    """Why the cluster looks for moves; the value is the phrase that users see."""
+    """Why automatic rebalancing starts; the value is the phrase that users see."""
 
     NODES = "a node has joined or returned"
     TIME = "the set time of day has come"
 
 
 def is_due(situation: Situation) -> bool:
-    """Return whether there is anything to do. The situation needs no tasks."""
+    """Return whether rebalancing has work to do. The planning context needs no tasks."""
     record = situation.snapshot.moves
-    asked = situation.snapshot.rebalancing or RebalancingRecord()
-    if asked.order is not None and (record is None or asked.order.run_id != record.order_id):
+    requested = situation.snapshot.rebalancing or RebalancingRecord()
+    if requested.order is not None and (
+        record is None or requested.order.run_id != record.order_id
+    ):
         return True
     if record is None:  # the nodes that are there now are not new
-        return _is_calm(situation)
+        return _is_stable(situation)
     if record.run is not None and not record.run.ended_unix_s:
         return True
     is_same = still_in_use(situation, record) == record.node_ids
-    return not is_same or cause_of(situation, asked, record) is not None
+    return not is_same or cause_of(situation, requested, record) is not None
 
 
 def cause_of(situation: Situation, asked: RebalancingRecord, record: MovesRecord) -> Cause | None:
-    """Return why to look for moves now; None: there is no reason, or the cluster is not calm."""
+    """Return the trigger for rebalancing now; None if there is none or the cluster is unstable."""
     now_unix_s = situation.now_unix_s
     if not is_in_hours(asked.settings, now_unix_s):
         return None
-    length_s, since_s = _hours(asked.settings, now_unix_s)
+    length_s, since_s = _time_window(asked.settings, now_unix_s)
     is_new = not set(open_nodes(situation)) <= set(record.node_ids)
     # A time far in the future comes from a clock that was ahead.
     is_recent = now_unix_s - since_s <= record.looked_unix_s <= now_unix_s + _DAY_S
     is_time = length_s > 0 and not is_recent
-    if not (is_new or is_time) or not _is_calm(situation):
+    if not (is_new or is_time) or not _is_stable(situation):
         return None
     return Cause.NODES if is_new else Cause.TIME
 
 
 def is_in_hours(settings: RebalanceSettings, now_unix_s: float) -> bool:
-    """Return whether the cluster may move tasks by itself at this time of day."""
-    length_s, since_s = _hours(settings, now_unix_s)
+    """Return whether automatic rebalancing is allowed at this time of day."""
+    length_s, since_s = _time_window(settings, now_unix_s)
     return not length_s or since_s < length_s
 
 
-def _hours(settings: RebalanceSettings, now_unix_s: float) -> tuple[float, float]:
-    """Return how long the part of the day is, 0 if there is none, and how long ago it began."""
+def _time_window(settings: RebalanceSettings, now_unix_s: float) -> tuple[float, float]:
+    """Return the window's length (0: no window), and the time since it last opened."""
     length_s = (settings.until_minute - settings.from_minute) * _MINUTE_S % _DAY_S
     return length_s, (now_unix_s - settings.from_minute * _MINUTE_S) % _DAY_S
 
@@ -78,7 +80,7 @@ def open_nodes(situation: Situation) -> tuple[NodeId, ...]:
 
 
 def still_in_use(situation: Situation, record: MovesRecord) -> tuple[NodeId, ...]:
-    """Return the nodes of the record that tasks have not left since."""
+    """Return the record's nodes that are still registered, and neither down nor drained."""
     return tuple(
         node_id
         for node_id in record.node_ids
@@ -88,8 +90,8 @@ def still_in_use(situation: Situation, record: MovesRecord) -> tuple[NodeId, ...
     )
 
 
-def _is_calm(situation: Situation) -> bool:
-    """Return whether all nodes are known, none has just changed, and no service is updated."""
+def _is_stable(situation: Situation) -> bool:
+    """Return whether all node conditions are known and settled, and no update is in progress."""
     nodes = [situation.node(node_id) for node_id in situation.snapshot.nodes]
     is_settled = all(
         node is not None
@@ -98,4 +100,4 @@ def _is_calm(situation: Situation) -> bool:
         for node in nodes
     )
     rollouts = situation.snapshot.rollouts.values()
-    return bool(nodes) and is_settled and not any(each.state in GOING for each in rollouts)
+    return bool(nodes) and is_settled and not any(rollout.state in GOING for rollout in rollouts)

@@ -1,11 +1,11 @@
-"""Finds out whether machines are missing or idle, for the tool that adds and removes them.
+"""Cluster autoscaling: recommends adding or removing nodes to the `on_scale` command.
 
-More, when tasks have waited for a machine for a while; fewer, when machines have had nothing to do
-for long. Managers are never idle: they hold the cluster's state. Neither are machines with data of
-services, also of those that do not run now: whoever removes such a machine loses it.
+It recommends more nodes when tasks have been pending for a while, and fewer when nodes have been
+idle for long. Managers are never idle, because they hold the cluster's state. Neither are nodes
+with volume data, even of stopped services: removing such a node would lose the data.
 
-A service may wait for what no new machine has: a label, or a lost volume. When machines have come
-and all still wait, more of them would only cost, and these services ask for none until they change.
+A service may need something that new nodes lack, such as a label or a lost volume. If nodes were
+added and all its tasks are still pending, it stops causing recommendations until it changes.
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["Wish", "Wishes", "idle_nodes"]
 
-MORE_AFTER_S: Final = 30.0  # that a service has waited
-FEWER_AFTER_S: Final = 600.0  # that a machine has been idle
-AGAIN_S: Final = 300.0  # a new machine takes minutes to come
-NAMED_MAX: Final = 1_000  # services, or machines, of one wish
+MORE_AFTER_S: Final = 30.0  # how long a service has had pending tasks
+FEWER_AFTER_S: Final = 600.0  # how long a node has been idle
+AGAIN_S: Final = 300.0  # between recommendations; provisioning a node takes minutes
+NAMED_MAX: Final = 1_000  # services or nodes in one recommendation
 
 
 @dataclass(frozen=True, slots=True)
 class Wish:
-    """A wish for more or fewer machines, as the tool reads it.
+    """A recommendation for more or fewer nodes, as the `on_scale` command reads it.
 
     Attributes:
         wish: "more" or "fewer".
-        services: Those that wait: tasks, what each reserves, and why no machine takes them.
-        machines: Those that are idle.
+        services: The pending services: task counts, reservations, and why no node takes them.
+        machines: The idle nodes.
     """
 
     wish: str
@@ -45,20 +45,20 @@ class Wish:
 
 
 class Wishes:
-    """Remembers how long services have waited and machines been idle. For one term."""
+    """Tracks how long services have been pending and nodes idle, during one leader term."""
 
     def __init__(self) -> None:
-        """Start with nobody waiting."""
+        """Start with no history."""
         self._since_s: dict[str, float] = {}
-        self._told_s = -AGAIN_S
-        self._asked: Counter[ServiceKey] = Counter()  # tasks that waited at the last wish for more
-        self._nodes: frozenset[NodeId] = frozenset()  # that there were then
-        self._unhelped: dict[ServiceKey, ServiceRevision] = {}
+        self._recommended_at_s = -AGAIN_S
+        self._pending_at_scale_up: Counter[ServiceKey] = Counter()
+        self._nodes_at_scale_up: frozenset[NodeId] = frozenset()
+        self._unhelped_revisions: dict[ServiceKey, ServiceRevision] = {}
 
     def next(
         self, snapshot: Snapshot, observed: Observed, pending: Mapping[SlotKey, str], now_s: float
     ) -> Wish | None:
-        """Return the wish that is to be told now, or None.
+        """Return the recommendation that is due now, or None.
 
         Args:
             snapshot: The store.
@@ -67,42 +67,48 @@ class Wishes:
             now_s: Monotonic time.
         """
         waiting = Counter(slot.service_key for slot in pending)
-        if now_s - self._told_s >= AGAIN_S:
-            self._learn(snapshot, waiting)
+        if now_s - self._recommended_at_s >= AGAIN_S:
+            self._note_unhelped_services(snapshot, waiting)
         waits = {
             f"{key.project}/{key.service}": key
             for key in waiting
             if (record := snapshot.services.get(key)) is not None
-            and self._unhelped.get(key) != record.revision
+            and self._unhelped_revisions.get(key) != record.revision
         }
         idle = {} if waits else {node.name: node for node in idle_nodes(snapshot, observed)}
         after_s = MORE_AFTER_S if waits else FEWER_AFTER_S
         self._since_s = {name: self._since_s.get(name, now_s) for name in (*waits, *idle)}
         lasting = [name for name, since_s in self._since_s.items() if now_s - since_s >= after_s]
-        if not lasting or now_s - self._told_s < AGAIN_S:
+        if not lasting or now_s - self._recommended_at_s < AGAIN_S:
             return None
-        self._told_s = now_s
+        self._recommended_at_s = now_s
         names = sorted(lasting)[:NAMED_MAX]
         if waits:
-            self._asked = Counter({waits[name]: waiting[waits[name]] for name in names})
-            self._nodes = frozenset(snapshot.nodes)
+            self._pending_at_scale_up = Counter(
+                {waits[name]: waiting[waits[name]] for name in names}
+            )
+            self._nodes_at_scale_up = frozenset(snapshot.nodes)
             reasons = {slot.service_key: why for slot, why in pending.items()}
-            services = (_service(snapshot, waits[name], waiting, reasons) for name in names)
+            services = (
+                _describe_service(snapshot, waits[name], waiting, reasons) for name in names
+            )
             return Wish("more", services=tuple(services))
-        return Wish("fewer", machines=tuple(_machine(idle[name], observed) for name in names))
+        return Wish("fewer", machines=tuple(_describe_node(idle[name], observed) for name in names))
 
-    def _learn(self, snapshot: Snapshot, waiting: Mapping[ServiceKey, int]) -> None:
-        """Note who still waits although machines have come since the last wish."""
-        if not self._asked or snapshot.nodes.keys() <= self._nodes:
+    def _note_unhelped_services(
+        self, snapshot: Snapshot, waiting: Mapping[ServiceKey, int]
+    ) -> None:
+        """Note the services that are still pending although nodes were added for them."""
+        if not self._pending_at_scale_up or snapshot.nodes.keys() <= self._nodes_at_scale_up:
             return
-        if all(waiting.get(key, 0) >= count for key, count in self._asked.items()):
-            known = self._asked.keys() & snapshot.services.keys()
-            self._unhelped |= {key: snapshot.services[key].revision for key in known}
-        self._asked = Counter()
+        if all(waiting.get(key, 0) >= count for key, count in self._pending_at_scale_up.items()):
+            known = self._pending_at_scale_up.keys() & snapshot.services.keys()
+            self._unhelped_revisions |= {key: snapshot.services[key].revision for key in known}
+        self._pending_at_scale_up = Counter()
 
 
 def idle_nodes(snapshot: Snapshot, observed: Observed) -> Iterable[NodeRecord]:
-    """Yield the nodes that could run tasks and have neither data nor any but global services'."""
+    """Yield the schedulable workers that have no volume data, and only global services' tasks."""
     with_data = {pin.node_id for pin in snapshot.volume_pins.values() if not pin.export}
     for node_id, record in snapshot.nodes.items():
         if record.is_manager or node_id in with_data:
@@ -111,12 +117,14 @@ def idle_nodes(snapshot: Snapshot, observed: Observed) -> Iterable[NodeRecord]:
             continue
         assignment = snapshot.assignments.get(node_id)
         tasks = assignment.tasks if assignment else ()
-        found = (snapshot.services.get(each.slot.service_key) for each in tasks)
-        if all(each is not None and each.spec.mode.kind in GLOBAL_KINDS for each in found):
+        services = (snapshot.services.get(task.slot.service_key) for task in tasks)
+        if all(
+            service is not None and service.spec.mode.kind in GLOBAL_KINDS for service in services
+        ):
             yield record
 
 
-def _service(
+def _describe_service(
     snapshot: Snapshot,
     key: ServiceKey,
     waiting: Mapping[ServiceKey, int],
@@ -132,7 +140,7 @@ def _service(
     }
 
 
-def _machine(record: NodeRecord, observed: Observed) -> dict[str, object]:
+def _describe_node(record: NodeRecord, observed: Observed) -> dict[str, object]:
     node = observed.nodes.get(record.node_id)
     address = node.info.advertise_address if node is not None and node.info is not None else ""
     return {"name": record.name, "address": address, "labels": dict(record.labels)}

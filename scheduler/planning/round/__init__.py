@@ -1,1 +1,1 @@
-"""The leader's work: rounds from snapshot to dispatch, and what keeps the store small."""
+"""Plans one scheduling round: its scope, steps, store transactions and cluster events."""

@@ -1,18 +1,17 @@
 """Tracks which projects a round must plan: those that have changed since the last one.
 
-A project is planned as a whole, since its services wait for each other and share volumes. It is
-dirty when something stored about it has changed, when a task of it came or went or was reported on,
-when a node that runs a part of it has changed, and when it waits for room and something has changed
-that may have made some. Projects with a global service are dirty whenever a node has changed.
+A project is planned as a whole, since its services depend on each other and share volumes. It is
+dirty when its stored state changes, when one of its tasks is added, removed or reported on, when a
+node that runs part of it changes, and when it has pending tasks and a change may have freed
+capacity. Projects with a global service are dirty whenever a node changes.
 
-Snapshots and reports share what did not change, so that finding the changes costs time for those,
-and a comparison of objects for each node. All projects are planned from time to time in any case,
-so a change that this misses costs a delay and never a result.
+Snapshots and reports share unchanged objects, so finding changes costs time proportional to them,
+plus one comparison per node. All projects are also planned periodically, so a missed change only
+causes a delay.
 
-A round covers projects with at most `TASKS_MAX` tasks together (or one project), so that other
-changes wait for only a part of a large deployment. Projects take turns: first those of nodes that
-have changed, then those that have changed themselves, in that order, then the rest when all are
-due.
+A round covers projects with at most `TASKS_MAX` tasks in total (or one project), so that a large
+deployment does not hold up other changes for long. Projects on changed nodes go first, then changed
+projects in order, then the rest during a full sweep.
 """
 
 from __future__ import annotations
@@ -40,7 +39,7 @@ from dray.sharded_map import changed_keys
 __all__ = ["TASKS_MAX", "DirtyProjects"]
 
 TASKS_MAX: Final = 20_000  # takes about a second to plan, commit and send
-_Node: TypeAlias = tuple[
+_NodeFingerprint: TypeAlias = tuple[
     NodeRecord,
     NodeCondition | None,
     NodeInfo | None,
@@ -53,7 +52,7 @@ _Node: TypeAlias = tuple[
     bool,
     bool,
 ]
-_NOBODY: Mapping[TaskId, AttemptReport] = {}
+_NO_REPORTS: Mapping[TaskId, AttemptReport] = {}
 
 
 class DirtyProjects:
@@ -66,14 +65,14 @@ class DirtyProjects:
             tasks_max: Limit of the tasks that a round covers, unless one project has more.
         """
         self._tasks_max = tasks_max
-        self._held = TaskIndex()
+        self._task_index = TaskIndex()
         self._snapshot: Snapshot | None = None
-        self._nodes: dict[NodeId, _Node] = {}
-        self._attempts: Mapping[TaskId, AttemptReport] = _NOBODY
+        self._nodes: dict[NodeId, _NodeFingerprint] = {}
+        self._attempts: Mapping[TaskId, AttemptReport] = _NO_REPORTS
         # Projects that have to be planned; each dictionary is a queue without repetitions.
         self._urgent: dict[str, None] = {}
         self._changed: dict[str, None] = {}
-        self._swept: dict[str, None] = {}
+        self._sweep_queue: dict[str, None] = {}
         self._waiting: set[str] = set()
         self._timed: set[str] = set()
         self._clock_steps = 0
@@ -81,20 +80,20 @@ class DirtyProjects:
     @property
     def has_more(self) -> bool:
         """Whether projects are left that did not fit into the last round."""
-        return bool(self._urgent or self._changed or self._swept)
+        return bool(self._urgent or self._changed or self._sweep_queue)
 
     @property
     def is_sweeping(self) -> bool:
         """Whether planning all projects is not finished yet."""
-        return bool(self._swept)
+        return bool(self._sweep_queue)
 
     def tasks(self) -> TaskIndex:
         """Return the assigned tasks that the last round was planned from, for other threads."""
-        return self._held.copy()
+        return self._task_index.copy()
 
     def slot_of(self, task_id: TaskId) -> SlotKey | None:
-        """Return the slot of an assigned task; None: nobody is assigned it."""
-        return self._held.slot_of(task_id)
+        """Return the slot of an assigned task; None if it is not assigned."""
+        return self._task_index.slot_of(task_id)
 
     def scope(
         self, snapshot: Snapshot, observed: Observed, *, is_full: bool, is_time: bool
@@ -107,37 +106,40 @@ class DirtyProjects:
             is_full: All projects are due, in this round and the following ones.
             is_time: The time that a plan has named has come.
         """
-        touched = self._held.update(snapshot)
+        touched = self._task_index.update(snapshot)
         before, self._snapshot = self._snapshot, snapshot
         nodes = self._changed_nodes(snapshot, observed)
         for node_id in nodes:
-            _queue(self._urgent, {key.project for key in self._held.services_on(node_id)})
-        _queue(self._changed, {key.project for key in touched})
+            _enqueue(self._urgent, {key.project for key in self._task_index.services_on(node_id)})
+        _enqueue(self._changed, {key.project for key in touched})
         if before is not None:
-            _queue(self._changed, _stored_changes(before, snapshot))
-        _queue(self._changed, self._reported(observed))
+            _enqueue(self._changed, _stored_changes(before, snapshot))
+        _enqueue(self._changed, self._projects_with_new_reports(observed))
         if nodes:
-            _queue(self._changed, _global_projects(snapshot))
+            _enqueue(self._changed, _global_projects(snapshot))
         if nodes or touched:
-            _queue(self._changed, self._waiting)
+            _enqueue(self._changed, self._waiting)
         is_clock_set, self._clock_steps = (
             observed.clock_steps != self._clock_steps,
             observed.clock_steps,
         )
         if is_time or is_clock_set:
-            _queue(self._changed, self._timed)
+            _enqueue(self._changed, self._timed)
             self._timed = set()
         if before is None or is_full or before.cluster != snapshot.cluster:
-            _queue(self._swept, {key.project for key in chain(snapshot.services, self._held)})
-        looked = self._next(snapshot)
-        asked = {key for key in snapshot.services if key.project in looked}
-        left = {key for key in self._held if key.project in looked}
-        return Scope(self._held, frozenset(asked | left))
+            _enqueue(
+                self._sweep_queue,
+                {key.project for key in chain(snapshot.services, self._task_index)},
+            )
+        projects = self._select_projects(snapshot)
+        desired = {key for key in snapshot.services if key.project in projects}
+        assigned = {key for key in self._task_index if key.project in projects}
+        return Scope(self._task_index, frozenset(desired | assigned))
 
     def done(
         self, scope: Scope, waiting: Iterable[SlotKey], left: Set[str], *, timed: Set[str]
     ) -> None:
-        """Note that a round was carried out.
+        """Record that a round was committed.
 
         Args:
             scope: Its scope, from `scope`.
@@ -146,34 +148,34 @@ class DirtyProjects:
             timed: Projects for which its plan has named a time; with an empty name all of them.
         """
         assert scope.services is not None, "not from here"
-        looked = {key.project for key in scope.services}
-        self._waiting -= looked
+        projects = {key.project for key in scope.services}
+        self._waiting -= projects
         self._waiting |= {slot.project for slot in waiting}
-        self._timed |= looked if "" in timed else timed
-        for queue in (self._urgent, self._changed, self._swept):
-            for project in looked:
+        self._timed |= projects if "" in timed else timed
+        for queue in (self._urgent, self._changed, self._sweep_queue):
+            for project in projects:
                 queue.pop(project, None)
-        _queue(self._changed, left)
+        _enqueue(self._changed, left)
 
-    def _next(self, snapshot: Snapshot) -> set[str]:
+    def _select_projects(self, snapshot: Snapshot) -> set[str]:
         """Return the projects of the next round, and forget those that no longer exist."""
-        queues = (self._urgent, self._changed, self._swept)
+        queues = (self._urgent, self._changed, self._sweep_queue)
         if not self.has_more:
             return set()
         sizes = self._sizes(snapshot)
-        looked: set[str] = set()
+        selected: set[str] = set()
         size = 0
         for queue in queues:
-            for project in [each for each in queue if each not in sizes]:
+            for project in [name for name in queue if name not in sizes]:
                 del queue[project]
             for project in queue:
-                if project in looked:
+                if project in selected:
                     continue
-                if looked and size + sizes[project] > self._tasks_max:
-                    return looked
-                looked.add(project)
+                if selected and size + sizes[project] > self._tasks_max:
+                    return selected
+                selected.add(project)
                 size += sizes[project]
-        return looked
+        return selected
 
     def _sizes(self, snapshot: Snapshot) -> Counter[str]:
         """Return the number of tasks that every project has, or should have."""
@@ -181,30 +183,32 @@ class DirtyProjects:
         for key, record in snapshot.services.items():
             mode = record.spec.mode
             wanted = len(snapshot.nodes) if mode.kind in GLOBAL_KINDS else mode.replicas
-            sizes[key.project] += max(wanted, len(self._held.get(key, ())))
-        for key, slots in self._held.items():
+            sizes[key.project] += max(wanted, len(self._task_index.get(key, ())))
+        for key, slots in self._task_index.items():
             if key not in snapshot.services:
                 sizes[key.project] += len(slots)
         return sizes
 
-    def _reported(self, observed: Observed) -> set[str]:
+    def _projects_with_new_reports(self, observed: Observed) -> set[str]:
         """Return the projects whose tasks have new reports."""
         before, self._attempts = self._attempts, observed.attempts
         if before is observed.attempts:
             return set()
-        found = changed_keys(before, observed.attempts)
-        services = map(self._held.service_of, found)
+        task_ids = changed_keys(before, observed.attempts)
+        services = map(self._task_index.service_of, task_ids)
         return {key.project for key in services if key is not None}
 
     def _changed_nodes(self, snapshot: Snapshot, observed: Observed) -> list[NodeId]:
         """Return the nodes whose entry, condition or reports have changed."""
-        now = {node_id: _node(snapshot, observed, node_id) for node_id in snapshot.nodes}
-        before, self._nodes = self._nodes, now
-        changed = [node_id for node_id, node in now.items() if before.get(node_id) != node]
-        return [*changed, *(node_id for node_id in before if node_id not in now)]
+        fingerprints = {
+            node_id: _node_fingerprint(snapshot, observed, node_id) for node_id in snapshot.nodes
+        }
+        before, self._nodes = self._nodes, fingerprints
+        changed = [node_id for node_id, node in fingerprints.items() if before.get(node_id) != node]
+        return [*changed, *(node_id for node_id in before if node_id not in fingerprints)]
 
 
-def _queue(queue: dict[str, None], projects: Iterable[str]) -> None:
+def _enqueue(queue: dict[str, None], projects: Iterable[str]) -> None:
     """Add projects to the end of a queue that does not hold them yet."""
     queue.update(dict.fromkeys(sorted(set(projects) - queue.keys())))
 
@@ -218,7 +222,7 @@ def _global_projects(snapshot: Snapshot) -> set[str]:
     }
 
 
-def _node(snapshot: Snapshot, observed: Observed, node_id: NodeId) -> _Node:
+def _node_fingerprint(snapshot: Snapshot, observed: Observed, node_id: NodeId) -> _NodeFingerprint:
     node = observed.nodes.get(node_id)
     record = snapshot.nodes[node_id]
     if node is None:
@@ -257,11 +261,11 @@ def _stored_changes(before: Snapshot, after: Snapshot) -> set[str]:
         *differing(before.rollouts, after.rollouts),
         *differing(before.cron_verdicts, after.cron_verdicts),
     )
-    found = set(differing(before.projects, after.projects))
-    found |= {key.project for key in services}
-    found |= {key.project for key in differing(before.job_verdicts, after.job_verdicts)}
+    projects = set(differing(before.projects, after.projects))
+    projects |= {key.project for key in services}
+    projects |= {key.project for key in differing(before.job_verdicts, after.job_verdicts)}
     if before.moves is not after.moves:
-        found |= {
+        projects |= {
             slot.project for slot in (*moving_slots(before.moves), *moving_slots(after.moves))
         }
-    return found | {key.project for key in differing(before.volume_pins, after.volume_pins)}
+    return projects | {key.project for key in differing(before.volume_pins, after.volume_pins)}

@@ -1,9 +1,9 @@
-"""Chooses the tasks that end to make room for others of higher priority.
+"""Chooses which tasks to stop for the evictions that preemption has planned.
 
-Placement names the node, the service and the number of tasks. Here those are chosen that do not
-run, then the highest slots. They are stopped like any other task, with their grace period. A later
-round gives the room to the slot that it was made for, because placement handles higher priorities
-first; the displaced slots wait for room elsewhere.
+Placement names the node, the service and the number of tasks. Tasks that are not running are chosen
+first, then the highest slots. They are stopped normally, with their grace period. A later round
+gives the freed capacity to the preempting slot, because placement handles higher priorities first;
+the evicted slots wait for capacity elsewhere.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def displaced(
         assignment = snapshot.assignments.get(node_id)
         tasks = [] if assignment is None else assignment.tasks
         victims = [task for task in tasks if task.slot.service_key == service and not task.stop]
-        victims.sort(key=lambda task: (_runs(observed, task), -task.slot.slot))
+        victims.sort(key=lambda task: (_is_running(observed, task), -task.slot.slot))
         stops += [
             StopTask(task.slot, task.task_id, node_id, ActionReason.DISPLACED)
             for task in victims[:count]
@@ -46,6 +46,6 @@ def displaced(
     return stops
 
 
-def _runs(observed: Observed, task: TaskAssignment) -> bool:
+def _is_running(observed: Observed, task: TaskAssignment) -> bool:
     attempt = observed.attempts.get(task.task_id)
     return attempt is not None and attempt.state is AttemptState.RUNNING

@@ -1,8 +1,8 @@
-"""Leaves out projects that could not be planned, and retries them.
+"""Skips projects whose planning raised an exception, and retries them later.
 
-Such a failure is a bug of dray that something in the project triggers. The project's tasks stay as
-they are. It is planned again as soon as its stored data has changed, and every `AGAIN_S` in any
-case, since nodes may have changed. A failure is reported once, not with every try.
+Such a failure is a bug in dray that something in the project triggers. The project's tasks stay as
+they are. It is retried as soon as its stored data changes, and every `AGAIN_S` regardless, since
+nodes may have changed. A failure is reported once, not on every retry.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["AGAIN_S", "FailingProjects"]
 
-AGAIN_S: Final = 60.0  # pause before a project that has not changed is planned again
-_LENGTH_MAX: Final = 200  # characters of an error's text, in a sentence for people
+AGAIN_S: Final = 60.0  # for a project that has not changed
+_ERROR_CHARS_MAX: Final = 200  # of the error text in a status message
 
 
 @dataclass(frozen=True, slots=True)
-class _Project:
+class _FailedProject:
     """A project at the time when planning it failed.
 
     Attributes:
@@ -44,12 +44,14 @@ class FailingProjects:
 
     def __init__(self) -> None:
         """Start with none."""
-        self._projects: dict[str, _Project] = {}
+        self._projects: dict[str, _FailedProject] = {}
 
     @property
     def problems(self) -> tuple[str, ...]:
         """The reason for each project, one sentence each."""
-        return tuple(f"project {name} {each.why}" for name, each in sorted(self._projects.items()))
+        return tuple(
+            f"project {name} {project.why}" for name, project in sorted(self._projects.items())
+        )
 
     @property
     def suspects(self) -> Set[str]:
@@ -59,21 +61,21 @@ class FailingProjects:
     def notes(self) -> dict[str, str]:
         """Return the reason for each service of these projects, by subject."""
         return {
-            subject_of(key): f"its project {each.why}"
-            for each in self._projects.values()
-            for key in each.services
+            subject_of(key): f"its project {project.why}"
+            for project in self._projects.values()
+            for key in project.services
         }
 
     def without(self, scope: Scope, snapshot: Snapshot, now_s: float) -> Scope:
-        """Return a scope without the projects that are not due for another try."""
+        """Return the scope without the projects that are not yet due for a retry."""
         if not self._projects or scope.services is None:
             return scope
-        rest = {
+        skipped = {
             name
-            for name, each in self._projects.items()
-            if now_s < each.failed_s + AGAIN_S and not _has_changed(name, each, snapshot)
+            for name, project in self._projects.items()
+            if now_s < project.failed_s + AGAIN_S and not _has_changed(name, project, snapshot)
         }
-        services = frozenset(key for key in scope.services if key.project not in rest)
+        services = frozenset(key for key in scope.services if key.project not in skipped)
         return Scope(scope.held, services)
 
     def note(
@@ -95,29 +97,29 @@ class FailingProjects:
         if not known and not failed:
             return []
         tried = {key.project for key in looked.services or ()}
-        there = {key.project for key in snapshot.services} | snapshot.projects.keys()
-        left = {name: known[name] for name in known if name not in tried and name in there}
+        existing = {key.project for key in snapshot.services} | snapshot.projects.keys()
+        failing = {name: known[name] for name in known if name not in tried and name in existing}
         fresh = []
         for name, failure in failed.items():
-            why = _told(failure.error)
+            why = _describe_failure(failure.error)
             if name not in known or known[name].why != why:
                 fresh.append(failure)
             services = _services(name, snapshot)
-            left[name] = _Project(snapshot.projects.get(name), services, now_s, why)
-        self._projects = left
+            failing[name] = _FailedProject(snapshot.projects.get(name), services, now_s, why)
+        self._projects = failing
         return fresh
 
 
-def _told(error: Exception) -> str:
-    text = " ".join(str(error).split())[:_LENGTH_MAX]
-    said = f"{type(error).__name__}: {text}" if text else type(error).__name__
-    return f"keeps running unchanged: planning it fails ({said}); the leader's log has the trace"
+def _describe_failure(error: Exception) -> str:
+    text = " ".join(str(error).split())[:_ERROR_CHARS_MAX]
+    summary = f"{type(error).__name__}: {text}" if text else type(error).__name__
+    return f"keeps running unchanged: planning it fails ({summary}); the leader's log has the trace"
 
 
 def _services(project: str, snapshot: Snapshot) -> dict[ServiceKey, ServiceRecord]:
     return {key: record for key, record in snapshot.services.items() if key.project == project}
 
 
-def _has_changed(name: str, before: _Project, snapshot: Snapshot) -> bool:
+def _has_changed(name: str, before: _FailedProject, snapshot: Snapshot) -> bool:
     is_same = snapshot.projects.get(name) is before.record
     return not is_same or _services(name, snapshot) != before.services

@@ -1,9 +1,8 @@
-"""Plans the projects in parts when planning all of them at once fails, to isolate those that fail.
+"""Isolates projects that crash planning, by bisecting the round's projects.
 
-A failure is a bug that something in a project triggers. Halves are planned one after the other,
-each with the assignments that the earlier ones have made, until the projects that fail by
-themselves are found. Their tasks stay as they are; all others are planned in the same round. As
-long as nothing fails this costs nothing.
+A failure is a bug that something in a project triggers. The halves are planned in turn, each on top
+of the earlier ones' assignments, until the projects that fail on their own are found. Their tasks
+stay as they are; all others are planned in the same round. Without a failure this costs nothing.
 """
 
 from __future__ import annotations
@@ -45,9 +44,9 @@ def planned_in_parts(
     """
     assert scope.services is not None, "a round has a scope"
     if not suspects:
-        found = attempted(lambda: plan(snapshot, scope))
-        if not isinstance(found, Exception):
-            return found
+        result = attempted(lambda: plan(snapshot, scope))
+        if not isinstance(result, Exception):
+            return result
     projects = {key.project for key in scope.services}
     parts = _Parts(plan, snapshot, scope)
     parts.begin()
@@ -83,7 +82,7 @@ class _Parts:
 
     def begin(self) -> None:
         """Plan everything that belongs to no project."""
-        self._take(frozenset())
+        self._plan_services(frozenset())
 
     def add(self, projects: list[str]) -> None:
         """Plan projects; if that fails, plan them in halves, down to those that fail alone."""
@@ -94,7 +93,7 @@ class _Parts:
             return
         names = set(projects)
         services = frozenset(key for key in self.scope.services or () if key.project in names)
-        error = attempted(lambda: self._take(services))
+        error = attempted(lambda: self._plan_services(services))
         if error is None:
             return
         if len(projects) == 1:
@@ -104,45 +103,49 @@ class _Parts:
         self.add(projects[:middle])
         self.add(projects[middle:])
 
-    def _take(self, services: frozenset[ServiceKey]) -> None:
+    def _plan_services(self, services: frozenset[ServiceKey]) -> None:
         """Plan some services, based on the results of the earlier parts."""
         self.tries += 1
         planned, batches = self.plan(self.snapshot, Scope(self.scope.held, services))
         self.plans.append(planned)
         self.batches += batches
-        changed = {each.node_id: each for batch in batches for each in batch.assignments}
+        changed = {
+            assignment.node_id: assignment for batch in batches for assignment in batch.assignments
+        }
         if changed:
             assignments = {**self.snapshot.assignments, **changed}
             self.snapshot = replace(self.snapshot, assignments=assignments)
 
     def whole(self) -> RoundPlan:
         """Return the parts as one plan; what several parts contain is there once."""
-        plans = [each.plan for each in self.plans]
+        plans = [part.plan for part in self.plans]
         first = self.plans[0]
-        wakes = [each.wake_at_unix_s for each in plans if each.wake_at_unix_s is not None]
-        verdicts = {verdict_key(each): each for plan in reversed(plans) for each in plan.verdicts}
+        wakes = [part.wake_at_unix_s for part in plans if part.wake_at_unix_s is not None]
+        verdicts = {
+            verdict_key(verdict): verdict for plan in reversed(plans) for verdict in plan.verdicts
+        }
         plan = Plan(
             first.plan.base_revision,
-            tuple(action for each in plans for action in each.actions),
+            tuple(action for part in plans for action in part.actions),
             tuple(verdicts.values()),
-            tuple(dict.fromkeys(note for each in plans for note in each.notes)),
-            tuple(dict.fromkeys(removal for each in plans for removal in each.removals)),
+            tuple(dict.fromkeys(note for part in plans for note in part.notes)),
+            tuple(dict.fromkeys(removal for part in plans for removal in part.removals)),
             min(wakes, default=None),
             (*first.plan.failures, *self.failures),
-            frozenset().union(*(each.timed for each in plans)),
+            frozenset().union(*(part.timed for part in plans)),
         )
-        placed = [each.placement for each in self.plans]
+        placed = [part.placement for part in self.plans]
         placement = PlacementResult(
-            tuple(group for each in placed for group in each.groups),
-            tuple(unplaced for each in placed for unplaced in each.unplaced),
-            tuple(eviction for each in placed for eviction in each.evictions),
+            tuple(group for part in placed for group in part.groups),
+            tuple(unplaced for part in placed for unplaced in part.unplaced),
+            tuple(eviction for part in placed for eviction in part.evictions),
         )
         return RoundPlan(
             first.snapshot,
             first.observed,
             plan,
             placement,
-            tuple(step for each in self.plans for step in each.steps),
-            tuple(slot for each in self.plans for slot in each.waiting),
-            frozenset(self.left).union(*(each.left for each in self.plans)),
+            tuple(step for part in self.plans for step in part.steps),
+            tuple(slot for part in self.plans for slot in part.waiting),
+            frozenset(self.left).union(*(part.left for part in self.plans)),
         )

@@ -1,7 +1,7 @@
-"""Keeps moves that only even out the nodes from asking for room that is not there.
+"""Drops rebalancing moves that do not fit, so they never preempt other tasks.
 
-Such a task runs already. If its successor finds no room after all, it just stays: nobody is told
-that it has none, and nothing of a lower priority ends for it.
+The task to be moved is already running. If its replacement does not fit, it simply stays: it is not
+reported as pending, and no lower-priority task is evicted for it.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ __all__ = ["without_moves"]
 
 
 def without_moves(placement: PlacementResult, actions: Iterable[Action]) -> PlacementResult:
-    """Return the placement without what such moves have asked for in vain.
+    """Return the placement without the unplaced slots and evictions of rebalancing moves.
 
     Args:
         placement: The result of placement.
         actions: The actions that it was made for.
     """
-    moving = {each.slot for each in actions if each.reason is ActionReason.REBALANCED}
+    moving = {action.slot for action in actions if action.reason is ActionReason.REBALANCED}
     if not moving or not placement.unplaced:
         return placement
     unplaced = []
-    for each in placement.unplaced:
-        slots = tuple(slot for slot in each.slots if slot not in moving)
+    for group in placement.unplaced:
+        slots = tuple(slot for slot in group.slots if slot not in moving)
         if slots:
-            unplaced.append(replace(each, slots=slots))
-    evictions = tuple(each for each in placement.evictions if each.slot not in moving)
+            unplaced.append(replace(group, slots=slots))
+    evictions = tuple(eviction for eviction in placement.evictions if eviction.slot not in moving)
     return replace(placement, unplaced=tuple(unplaced), evictions=evictions)

@@ -1,7 +1,7 @@
-"""Keeps the nodes as columns for placement, from round to round.
+"""Keeps placement's `ClusterView` up to date from round to round.
 
-A node's row is computed again only when its entry, its Hello, its readiness for new tasks or its
-assignment has changed. Snapshots share what did not change, so that is a comparison of objects.
+A node's row is recomputed only when its record, its Hello, its schedulability or its assignment has
+changed. Snapshots share unchanged objects, so that check is mostly an identity comparison.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ from dray.scheduler.store.core.snapshot import Snapshot
 __all__ = ["NodeColumns", "groups_of"]
 
 _UNKNOWN_CAPACITY: Final = NodeCapacity(0, 0)  # of a node that has not connected in this term
-_Kind: TypeAlias = tuple[
+_GroupKey: TypeAlias = tuple[
     ServiceKey, ServiceRevision, NodeId | None, Household | None, frozenset[NodeId] | None
 ]
 _PINNING_MOUNTS: Final = frozenset({MountKind.VOLUME, MountKind.BIND, MountKind.CLUSTER})
 
 
 @dataclass(frozen=True, slots=True)
-class _Seen:
+class _RowInputs:
     """The values that a node's row was computed from."""
 
     record: NodeRecord
@@ -71,9 +71,9 @@ class NodeColumns:
             rules: The operator's rules, or None.
         """
         self.problems: dict[NodeId, Exception] = {}
-        self._seen: dict[NodeId, _Seen] = {}
+        self._seen: dict[NodeId, _RowInputs] = {}
         self._rules = rules
-        self._last: ClusterView | None = None  # made when it is needed: it takes numpy
+        self._last_view: ClusterView | None = None  # made when it is needed: it takes numpy
 
     def view(self, snapshot: Snapshot, observed: Observed) -> ClusterView:
         """Return the columns for a snapshot and what was observed.
@@ -82,26 +82,26 @@ class NodeColumns:
             snapshot: The store.
             observed: The reports of nodes; an unknown node gets no new tasks.
         """
-        fresh: dict[NodeId, _Seen] = {}
+        fresh: dict[NodeId, _RowInputs] = {}
         for node_id, record in snapshot.nodes.items():
             node = observed.nodes.get(node_id)
-            now = _Seen(
+            inputs = _RowInputs(
                 record,
                 None if node is None else node.info,
                 accepts_new(snapshot, observed, node_id),
                 snapshot.assignments.get(node_id),
             )
-            if not _is_same(self._seen.get(node_id), now):
-                fresh[node_id] = now
+            if not _is_same(self._seen.get(node_id), inputs):
+                fresh[node_id] = inputs
         removed = [node_id for node_id in self._seen if node_id not in snapshot.nodes]
-        if self._last is None:
-            self._last = cluster_view([], self._rules)
+        if self._last_view is None:
+            self._last_view = cluster_view([], self._rules)
         if fresh or removed:
-            self._last = self._folded(self._last, snapshot, fresh, removed)
+            self._last_view = self._update_view(self._last_view, snapshot, fresh, removed)
             self._seen.update(fresh)
             for node_id in removed:
                 del self._seen[node_id]
-        return self._last
+        return self._last_view
 
     def without_task(
         self, snapshot: Snapshot, node_id: NodeId, task_id: TaskId
@@ -120,11 +120,11 @@ class NodeColumns:
         assignment = replace(seen.assignment, tasks=tasks)
         return _placement_node(snapshot, replace(seen, assignment=assignment))
 
-    def _folded(
+    def _update_view(
         self,
         last: ClusterView,
         snapshot: Snapshot,
-        fresh: Mapping[NodeId, _Seen],
+        fresh: Mapping[NodeId, _RowInputs],
         removed: list[NodeId],
     ) -> ClusterView:
         """Return the last columns with some nodes changed.
@@ -142,7 +142,7 @@ class NodeColumns:
             return view
         return folded(last, [self._checked(snapshot, seen) for seen in fresh.values()], removed)
 
-    def _checked(self, snapshot: Snapshot, seen: _Seen) -> PlacementNode:
+    def _checked(self, snapshot: Snapshot, seen: _RowInputs) -> PlacementNode:
         """Return a node, or a placeholder without capacity if its data causes errors."""
         record = seen.record
         alone = attempted(
@@ -162,7 +162,7 @@ def groups_of(snapshot: Snapshot, actions: Iterable[CreateTask | MoveTask]) -> l
         actions: The actions that need a node. One whose revision is no longer kept is left out: its
             service has changed, and the next round handles that.
     """
-    alike: dict[_Kind, list[CreateTask | MoveTask]] = {}
+    alike: dict[_GroupKey, list[CreateTask | MoveTask]] = {}
     for action in actions:
         key = (
             action.slot.service_key,
@@ -188,14 +188,14 @@ def groups_of(snapshot: Snapshot, actions: Iterable[CreateTask | MoveTask]) -> l
             among=among,
         )
         if project is not None:
-            # A move that only evens out the nodes may fail: that must hold nobody back.
+            # An optional rebalancing move may not fit, and must not block the gang.
             is_needed = members[0].reason is not ActionReason.REBALANCED
-            group = _of_project(group, project.spec.gang and is_needed, snapshot)
+            group = _with_project_settings(group, project.spec.gang and is_needed, snapshot)
         groups.append(group)
     return groups
 
 
-def _of_project(group: TaskGroup, is_gang: bool, snapshot: Snapshot) -> TaskGroup:
+def _with_project_settings(group: TaskGroup, is_gang: bool, snapshot: Snapshot) -> TaskGroup:
     """Return a group with the settings of its project."""
     project = snapshot.projects[group.service.project]
     return TaskGroup(
@@ -211,7 +211,7 @@ def _of_project(group: TaskGroup, is_gang: bool, snapshot: Snapshot) -> TaskGrou
     )
 
 
-def _is_same(before: _Seen | None, now: _Seen) -> bool:
+def _is_same(before: _RowInputs | None, now: _RowInputs) -> bool:
     """Return whether a row is still valid."""
     return (
         before is not None
@@ -222,7 +222,7 @@ def _is_same(before: _Seen | None, now: _Seen) -> bool:
     )
 
 
-def _placement_node(snapshot: Snapshot, seen: _Seen) -> PlacementNode:
+def _placement_node(snapshot: Snapshot, seen: _RowInputs) -> PlacementNode:
     info = seen.info
     return PlacementNode(
         seen.record.node_id,
@@ -232,7 +232,7 @@ def _placement_node(snapshot: Snapshot, seen: _Seen) -> PlacementNode:
         seen.record.labels,
         seen.record.taints,
         Platform() if info is None else info.platform,
-        tuple(_shares(snapshot, seen.assignment)),
+        tuple(_running_tasks(snapshot, seen.assignment)),
         seen.record.is_manager,
         "" if info is None else info.advertise_address,
         () if info is None else info.engine_labels,
@@ -241,7 +241,7 @@ def _placement_node(snapshot: Snapshot, seen: _Seen) -> PlacementNode:
     )
 
 
-def _shares(snapshot: Snapshot, assignment: Assignment | None) -> Sequence[RunningShare]:
+def _running_tasks(snapshot: Snapshot, assignment: Assignment | None) -> Sequence[RunningShare]:
     """Return the tasks assigned to a node, grouped by revision."""
     totals: Counter[tuple[ServiceKey, ServiceRevision]] = Counter()
     ending: Counter[tuple[ServiceKey, ServiceRevision]] = Counter()

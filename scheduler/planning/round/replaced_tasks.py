@@ -1,4 +1,4 @@
-"""Remembers the tasks that left their nodes' assignments in this term, for `dray ps -a`."""
+"""Keeps the history of tasks that were removed from nodes in this term, for `dray ps -a`."""
 
 from __future__ import annotations
 
@@ -44,8 +44,8 @@ class ReplacedTasks:
     def note(
         self, snapshot: Snapshot, observed: Observed, steps: Sequence[Step], now_unix_s: float
     ) -> None:
-        """Take the steps that were carried out, and the state that they were planned from."""
-        found = {key: tasks for key, tasks in self.by_service.items() if key in snapshot.services}
+        """Record the tasks that these committed steps removed from their nodes."""
+        history = {key: tasks for key, tasks in self.by_service.items() if key in snapshot.services}
         for step in steps[-STEPS_MAX:]:
             key, reason = step.action.slot.service_key, step.action.reason.value
             record = snapshot.services.get(key)
@@ -54,18 +54,18 @@ class ReplacedTasks:
             for edit in step.edits:
                 if isinstance(edit, Drop):
                     reason = self._stop_reasons.pop(edit.task_id, reason)
-                    if (task := _assigned(snapshot, edit)) is not None:
+                    if (task := _dropped_task(snapshot, edit)) is not None:
                         report = _last_report(observed, task.task_id, now_unix_s)
                         past = _past_task(snapshot, edit.node_id, task, report, reason)
-                        found[key] = _trimmed(past, found.pop(key, ()))
+                        history[key] = _prepend_and_trim(past, history.pop(key, ()))
                 elif not isinstance(edit, Add):
                     self._stop_reasons[edit.task_id] = reason
         while len(self._stop_reasons) > STOPPING_MAX:
             del self._stop_reasons[next(iter(self._stop_reasons))]
-        self.by_service = dict(list(found.items())[-SERVICES_MAX:])
+        self.by_service = dict(list(history.items())[-SERVICES_MAX:])
 
 
-def _assigned(snapshot: Snapshot, edit: Drop) -> TaskAssignment | None:
+def _dropped_task(snapshot: Snapshot, edit: Drop) -> TaskAssignment | None:
     assignment = snapshot.assignments.get(edit.node_id)
     tasks = assignment.tasks if assignment else ()
     return next((task for task in tasks if task.task_id == edit.task_id), None)
@@ -100,7 +100,7 @@ def _past_task(
     )
 
 
-def _trimmed(newest: Task, older: tuple[Task, ...]) -> tuple[Task, ...]:
+def _prepend_and_trim(newest: Task, older: tuple[Task, ...]) -> tuple[Task, ...]:
     of_slot = [task for task in older if task.slot == newest.slot]
     dropped = {task.task_id for task in of_slot[PER_SLOT_MAX - 1 :]}
     return (newest, *(task for task in older if task.task_id not in dropped))[:PER_SERVICE_MAX]

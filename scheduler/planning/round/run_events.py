@@ -1,4 +1,4 @@
-"""Makes events of jobs that run by the clock or by hand: what began, how it ended, what did not."""
+"""Generates cluster events for job runs that start, finish or are skipped."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from dray.scheduler.store.core.snapshot import Snapshot, differing
 
 __all__ = ["run_events"]
 
-AGAIN_S: Final = 3_600.0  # of ticks that are skipped one after the other, closer ones are one event
+AGAIN_S: Final = 3_600.0  # consecutive skipped runs closer than this give no new event
 
 
 def run_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
-    """Yield events of runs, and of ticks without one, between two snapshots."""
+    """Yield events for the runs and skipped runs between two snapshots."""
     for key in sorted(differing(before.services, after.services)):
         record = after.services.get(key)
         if record is None or record.spec.dray.run is None or key in before.services:
@@ -30,17 +30,17 @@ def run_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
     for job in sorted(differing(before.run_verdicts, after.run_verdicts)):
         ended = after.run_verdicts.get(job)
         if ended is not None and job not in before.run_verdicts:
-            yield _ended(ended)
+            yield _run_ended_event(ended)
     for key in sorted(differing(before.cron_verdicts, after.cron_verdicts)):
         old, new = before.cron_verdicts.get(key), after.cron_verdicts.get(key)
         if old is None or new is None or new.skipped_unix_s <= old.skipped_unix_s:
             continue
         was_skipped = old.skipped_unix_s == old.tick_unix_s
         if not was_skipped or new.skipped_unix_s - old.skipped_unix_s >= AGAIN_S:
-            yield _skipped(new)
+            yield _run_skipped_event(new)
 
 
-def _ended(verdict: RunVerdict) -> EventDraft:
+def _run_ended_event(verdict: RunVerdict) -> EventDraft:
     subject, number = subject_of(verdict.job), verdict.run.number
     fields = (("exit_code", str(verdict.exit_code)),)
     if not verdict.exit_code:
@@ -57,7 +57,7 @@ def _ended(verdict: RunVerdict) -> EventDraft:
     return EventDraft(EventKind.JOB, EventLevel.WARNING, subject, message, "run failed", fields)
 
 
-def _skipped(clock: CronVerdict) -> EventDraft:
-    subject = subject_of(clock.service)
-    message = f"{subject} did not run as scheduled: {clock.skipped_reason}"
+def _run_skipped_event(verdict: CronVerdict) -> EventDraft:
+    subject = subject_of(verdict.service)
+    message = f"{subject} did not run as scheduled: {verdict.skipped_reason}"
     return EventDraft(EventKind.JOB, EventLevel.WARNING, subject, message, "run skipped")

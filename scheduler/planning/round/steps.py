@@ -1,15 +1,15 @@
-"""Turns a plan and its placement into steps: atomic changes of assignments.
+"""Turns a plan and its placement into steps: atomic changes to node assignments.
 
 A step changes the assignments of one or two nodes. Both tasks of a moved slot are in one step, so
-that a plan which is committed in part never stores a slot twice or loses it.
+that a partly committed plan never stores a slot twice or loses it.
 
-How much of an action is carried out at once:
+How much of a move happens in one round:
 
-- A move off a node that is gone: the old task leaves its assignment in the step that adds the new
-  one. Without room for the new one nothing is done. A start-first failover is the exception: the
-  old task stays assigned, so that its node does not stop it if it returns.
-- START_FIRST: the new task is added; a later plan ends the old one when the new one runs.
-- STOP_FIRST: the old task is told to end; a later plan adds the new one when that end was reported.
+- From a node that is gone: the old task is removed in the step that adds the new one. If the new
+  one does not fit, nothing happens. A start-first failover is the exception: the old task stays
+  assigned, so that its node does not stop it if it returns.
+- START_FIRST: the new task is added; a later plan stops the old one when the new one runs.
+- STOP_FIRST: the old task is told to stop; a later plan adds the new one once it has stopped.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Add:
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """Mark a task in a node's assignment as one that is to end."""
+    """Mark a task in a node's assignment to be stopped."""
 
     node_id: NodeId
     task_id: TaskId
@@ -95,7 +95,7 @@ def needs_node(snapshot: Snapshot, observed: Observed, action: Action) -> bool:
             return True
         case MoveTask():
             is_first = action.order is UpdateOrder.START_FIRST
-            return is_first or _is_gone(snapshot, observed, action)
+            return is_first or _is_old_task_lost(snapshot, observed, action)
         case StopTask() | ForgetTask():
             return False
         case _:
@@ -121,7 +121,7 @@ def steps_of(
         epoch: The leader's term, for new tasks.
         now_unix_s: Wall clock, for pins.
     """
-    found = _places(placement)
+    targets = _targets_by_slot(placement)
     steps: list[Step] = []
     pinned: dict[VolumeKey, NodeId] = {}
     for action in actions:
@@ -131,56 +131,58 @@ def steps_of(
             case ForgetTask():
                 steps.append(Step(action, (Drop(action.node_id, action.task_id),)))
             case CreateTask() | MoveTask():
-                place = found.get(action.slot)
-                edits = _edits(snapshot, observed, action, place, epoch)
-                node_id = None if place is None else place.node_id
-                if edits and (node_id is None or _agrees(action.pins, node_id, pinned)):
-                    pins = _pins(snapshot, action.pins, node_id, pinned, now_unix_s)
+                target = targets.get(action.slot)
+                edits = _edits(snapshot, observed, action, target, epoch)
+                node_id = None if target is None else target.node_id
+                if edits and (
+                    node_id is None or _are_pins_consistent(action.pins, node_id, pinned)
+                ):
+                    pins = _new_pins(snapshot, action.pins, node_id, pinned, now_unix_s)
                     steps.append(Step(action, edits, pins))
             case _:
                 assert_never(action)
     return steps
 
 
-class _Place(NamedTuple):
+class _Target(NamedTuple):
     """The node of a slot's new task, and its GPUs."""
 
     node_id: NodeId
     gpu_ids: tuple[str, ...] = ()
 
 
-def _places(placement: PlacementResult) -> dict[SlotKey, _Place]:
-    found: dict[SlotKey, _Place] = {}
+def _targets_by_slot(placement: PlacementResult) -> dict[SlotKey, _Target]:
+    targets: dict[SlotKey, _Target] = {}
     for group in placement.groups:
         devices = group.gpu_ids or repeat(())
         pairs = zip(group.node_ids, devices, strict=False)  # as many as there are nodes
-        found.update(zip(group.slots, starmap(_Place, pairs), strict=True))
-    return found
+        targets.update(zip(group.slots, starmap(_Target, pairs), strict=True))
+    return targets
 
 
 def _edits(
     snapshot: Snapshot,
     observed: Observed,
     action: CreateTask | MoveTask,
-    place: _Place | None,
+    target: _Target | None,
     epoch: Epoch,
 ) -> tuple[Edit, ...]:
-    """Return the part of an action that is done now; empty while there is no room."""
+    """Return the edits that an action makes now; empty if its new task was not placed."""
     if not needs_node(snapshot, observed, action):
         assert isinstance(action, MoveTask)
         return (Stop(action.old_node_id, action.old_task_id),)
-    if place is None:
+    if target is None:
         return ()
     task = TaskAssignment(
-        action.task_id, action.slot, action.service_revision, epoch, gpu_ids=place.gpu_ids
+        action.task_id, action.slot, action.service_revision, epoch, gpu_ids=target.gpu_ids
     )
-    add = Add(place.node_id, task)
-    if isinstance(action, MoveTask) and _is_gone(snapshot, observed, action):
+    add = Add(target.node_id, task)
+    if isinstance(action, MoveTask) and _is_old_task_lost(snapshot, observed, action):
         return (Drop(action.old_node_id, action.old_task_id), add)
     return (add,)
 
 
-def _is_gone(snapshot: Snapshot, observed: Observed, move: MoveTask) -> bool:
+def _is_old_task_lost(snapshot: Snapshot, observed: Observed, move: MoveTask) -> bool:
     """Return whether the old task is lost: its node is down, was removed, or had a singleton."""
     if move.reason is ActionReason.NODE_DOWN and move.order is UpdateOrder.START_FIRST:
         return False
@@ -190,14 +192,14 @@ def _is_gone(snapshot: Snapshot, observed: Observed, move: MoveTask) -> bool:
     return is_lost or move.old_node_id not in snapshot.nodes
 
 
-def _agrees(
+def _are_pins_consistent(
     volumes: tuple[VolumeKey, ...], node_id: NodeId, pinned: Mapping[VolumeKey, NodeId]
 ) -> bool:
     """Return whether no step of this round has pinned one of the volumes to another node."""
     return not volumes or all(pinned.get(volume, node_id) == node_id for volume in volumes)
 
 
-def _pins(
+def _new_pins(
     snapshot: Snapshot,
     volumes: tuple[VolumeKey, ...],
     node_id: NodeId | None,

@@ -1,9 +1,8 @@
-"""Makes an update stop the old task first if there is no room for both tasks.
+"""Falls back from a start-first to a stop-first update when both tasks do not fit.
 
-That is the case when the new task needs the old one's port, its place under
-`max_replicas_per_node`, or its memory: with start-first it would wait forever. So a new task that
-has no node, and would fit on its predecessor's node without that, replaces it there stop-first,
-with a note for users.
+That happens when the new task needs the old one's host port, its place under
+`max_replicas_per_node`, or its memory: start-first would wait forever. So an unplaced new task that
+would fit on the old task's node without it replaces it there stop-first, with a note for users.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ __all__ = ["swapped"]
 
 TRIES_MAX: Final = 50  # slots that are tried in one round; the others wait for the next ones
 _HeldTasks: TypeAlias = Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]
-_UPDATES: Final = frozenset({ActionReason.NEW_REVISION, ActionReason.ROLLED_BACK})
+_UPDATE_REASONS: Final = frozenset({ActionReason.NEW_REVISION, ActionReason.ROLLED_BACK})
 
 
 def swapped(
@@ -67,50 +66,52 @@ def swapped(
     """
     if not placement.unplaced:
         return plan, placement
-    refused = {slot: each for each in placement.unplaced for slot in each.slots}
+    refused = {slot: unplaced for unplaced in placement.unplaced for slot in unplaced.slots}
     taken = {node_id for group in placement.groups for node_id in group.node_ids}
-    evicting = {each.slot for each in placement.evictions}
+    evicting = {eviction.slot for eviction in placement.evictions}
     group_of = {slot: group for group in groups for slot in group.slots}
-    found: dict[SlotKey, MoveTask] = {}
+    converted: dict[SlotKey, MoveTask] = {}
     tries = 0
     held = TaskIndex(snapshot) if scope is None else scope.held
     moving = {a.slot.service_key for a in plan.actions if isinstance(a, StopTask | ForgetTask)}
     for action in plan.actions:
-        if not _waits_for_itself(action, refused, evicting) or tries >= TRIES_MAX:
+        if not _is_unplaced_update(action, refused, evicting) or tries >= TRIES_MAX:
             continue
         assert isinstance(action, MoveTask)
         service = action.slot.service_key
-        if action.old_node_id in taken or service in moving or _is_ending(held, service):
+        if action.old_node_id in taken or service in moving or _has_stopping_task(held, service):
             continue  # something changes there already: check again in the next round
         tries += 1
         alone = replace(group_of[action.slot], slots=(action.slot,), gang="", household=None)
         if _fits_without(snapshot, fleet, view, action, alone):
-            found[action.slot] = replace(action, order=UpdateOrder.STOP_FIRST)
+            converted[action.slot] = replace(action, order=UpdateOrder.STOP_FIRST)
             taken.add(action.old_node_id)
-    ending = _ending(refused, held)
-    if not found and not ending:
+    ending = _slots_with_stopping_task(refused, held)
+    if not converted and not ending:
         return plan, placement
-    notes = {subject_of(slot.service_key): refused[slot].refusals[0].reason.value for slot in found}
-    told = tuple(
+    notes = {
+        subject_of(slot.service_key): refused[slot].refusals[0].reason.value for slot in converted
+    }
+    new_notes = tuple(
         Note(subject, f"the update stops old tasks first: there is no room for both ({why})")
         for subject, why in notes.items()
     )
-    actions = tuple(found.get(action.slot, action) for action in plan.actions)
-    left = _without(placement.unplaced, found.keys() | ending)
+    actions = tuple(converted.get(action.slot, action) for action in plan.actions)
+    left = _without_slots(placement.unplaced, converted.keys() | ending)
     return (
-        replace(plan, actions=actions, notes=(*plan.notes, *told)),
+        replace(plan, actions=actions, notes=(*plan.notes, *new_notes)),
         replace(placement, unplaced=left),
     )
 
 
-def _waits_for_itself(
+def _is_unplaced_update(
     action: Action, refused: Mapping[SlotKey, Unplaced], evicting: AbstractSet[SlotKey]
 ) -> bool:
-    """Return whether an update has found no room beside the task that it replaces."""
+    """Return whether an action is a start-first update whose new task was not placed."""
     return (
         isinstance(action, MoveTask)
         and action.order is UpdateOrder.START_FIRST
-        and action.reason in _UPDATES
+        and action.reason in _UPDATE_REASONS
         and action.slot in refused
         and action.slot not in evicting
     )
@@ -124,16 +125,16 @@ def _fits_without(
     if node is None:
         return False
     result = place(folded(view, [node]), [group])
-    return any(action.old_node_id in each.node_ids for each in result.groups)
+    return any(action.old_node_id in placed.node_ids for placed in result.groups)
 
 
-def _is_ending(held: _HeldTasks, service: ServiceKey) -> bool:
-    """Return whether a task of a service is ending, which makes room by itself."""
+def _has_stopping_task(held: _HeldTasks, service: ServiceKey) -> bool:
+    """Return whether a task of a service is stopping, which will free capacity."""
     return any(item.task.stop for items in held.get(service, {}).values() for item in items)
 
 
-def _ending(refused: Iterable[SlotKey], held: _HeldTasks) -> set[SlotKey]:
-    """Return the slots whose last task is ending, which will make room."""
+def _slots_with_stopping_task(refused: Iterable[SlotKey], held: _HeldTasks) -> set[SlotKey]:
+    """Return the slots that have a stopping task, which will free capacity."""
     return {
         slot
         for slot in refused
@@ -141,10 +142,12 @@ def _ending(refused: Iterable[SlotKey], held: _HeldTasks) -> set[SlotKey]:
     }
 
 
-def _without(unplaced: Iterable[Unplaced], slots: AbstractSet[SlotKey]) -> tuple[Unplaced, ...]:
-    found = []
-    for each in unplaced:
-        left = tuple(slot for slot in each.slots if slot not in slots)
+def _without_slots(
+    unplaced: Iterable[Unplaced], slots: AbstractSet[SlotKey]
+) -> tuple[Unplaced, ...]:
+    remaining = []
+    for group in unplaced:
+        left = tuple(slot for slot in group.slots if slot not in slots)
         if left:
-            found.append(each if len(left) == len(each.slots) else replace(each, slots=left))
-    return tuple(found)
+            remaining.append(group if len(left) == len(group.slots) else replace(group, slots=left))
+    return tuple(remaining)

@@ -1,10 +1,9 @@
-"""Makes events of failures that nodes reported, and of updates and jobs that failed.
+"""Generates cluster events for task failures, rolling updates and failed jobs.
 
-A task that failed, is in a crash loop, was refused by its engine, or cannot get its image; an
-update that was stopped or rolled back; a job that has failed. Each event contains the node's
-message, which ends in the last output of what failed. So that a crash loop does not hide other
-events, tasks of one service with the same trouble are reported together, and again only after
-pauses that double.
+It covers tasks that failed, are in a crash loop, were rejected by the engine, or cannot pull their
+image; updates that were paused or rolled back; and failed jobs. Each event includes the node's
+message, which ends with the log tail. So that a crash loop does not drown out other events, tasks
+of one service with the same problem share one event, repeated with exponential backoff.
 """
 
 from __future__ import annotations
@@ -36,14 +35,14 @@ from dray.views import RolloutState
 
 __all__ = ["AGAIN_FIRST_S", "AGAIN_MAX_S", "TaskTroubles", "verdict_events"]
 
-AGAIN_FIRST_S: Final = 30.0  # first pause before the same trouble of a service is reported again
-AGAIN_MAX_S: Final = 3_600.0  # longest such pause
-KEPT_MAX: Final = 10_000  # troubles that are remembered; the oldest are dropped
-_NOBODY: Mapping[TaskId, AttemptReport] = {}
+AGAIN_FIRST_S: Final = 30.0  # before the same problem of a service is reported again
+AGAIN_MAX_S: Final = 3_600.0
+KEPT_MAX: Final = 10_000  # the oldest are dropped
+_NO_REPORTS: Mapping[TaskId, AttemptReport] = {}
 
 
-class _Kind(enum.Enum):
-    """The kinds of trouble; the value is the event's constant phrase."""
+class _Problem(enum.Enum):
+    """The kinds of task problem; the value is the event's reason."""
 
     FAILED = "task failed"
     REJECTED = "task refused"
@@ -52,30 +51,30 @@ class _Kind(enum.Enum):
     CRASH_LOOP = "crash loop"
 
 
-_SAID: Final[Mapping[_Kind, str]] = {
-    _Kind.FAILED: "failed",
-    _Kind.REJECTED: "was refused by the engine",
-    _Kind.IMAGE: "has no image yet",
-    _Kind.UNHEALTHY: "is unhealthy",
-    _Kind.CRASH_LOOP: "is in a crash loop",
+_PHRASES: Final[Mapping[_Problem, str]] = {
+    _Problem.FAILED: "failed",
+    _Problem.REJECTED: "was refused by the engine",
+    _Problem.IMAGE: "has no image yet",
+    _Problem.UNHEALTHY: "is unhealthy",
+    _Problem.CRASH_LOOP: "is in a crash loop",
 }
 
 
 @dataclass(frozen=True, slots=True)
-class _Told:
-    """When a trouble was last reported (monotonic clock), and the pause before the next time."""
+class _Reported:
+    """When a problem was last reported (monotonic clock), and the delay before the next report."""
 
     at_s: float
     pause_s: float
 
 
 class TaskTroubles:
-    """The troubles of one term that were reported."""
+    """Turns task problems into rate-limited events, during one leader term."""
 
     def __init__(self) -> None:
-        """Start with none: troubles in nodes' first reports are reported as well."""
-        self._before: Mapping[TaskId, AttemptReport] = _NOBODY
-        self._told: dict[tuple[ServiceKey, _Kind], _Told] = {}
+        """Start with no history, so that problems in nodes' first reports are reported too."""
+        self._before: Mapping[TaskId, AttemptReport] = _NO_REPORTS
+        self._reported: dict[tuple[ServiceKey, _Problem], _Reported] = {}
 
     def events(
         self,
@@ -83,7 +82,7 @@ class TaskTroubles:
         slot_of: Callable[[TaskId], SlotKey | None],
         now_s: float,
     ) -> Iterator[EventDraft]:
-        """Yield events of troubles since the last call.
+        """Yield events for the problems that appeared since the last call.
 
         Args:
             attempts: The newest attempts, as nodes reported them.
@@ -91,73 +90,73 @@ class TaskTroubles:
             now_s: Monotonic clock.
         """
         before, self._before = self._before, attempts
-        found: dict[tuple[ServiceKey, _Kind], list[tuple[SlotKey, AttemptReport]]] = {}
+        grouped: dict[tuple[ServiceKey, _Problem], list[tuple[SlotKey, AttemptReport]]] = {}
         for task_id in changed_keys(before, attempts):
             report = attempts.get(task_id)
             if report is None:
                 continue
-            for kind in _kinds(report):
+            for kind in _problems_of(report):
                 if _is_known(before.get(task_id), report, kind):
                     continue
                 if (slot := slot_of(task_id)) is not None:
-                    found.setdefault((slot.service_key, kind), []).append((slot, report))
-        for (service, kind), members in found.items():
+                    grouped.setdefault((slot.service_key, kind), []).append((slot, report))
+        for (service, kind), members in grouped.items():
             if self._is_due(service, kind, now_s):
                 yield _event(kind, members)
 
-    def _is_due(self, service: ServiceKey, kind: _Kind, now_s: float) -> bool:
-        """Return whether a trouble is to be reported now, and note that it is."""
-        told = self._told.pop((service, kind), None)
-        if told is None or now_s >= told.at_s + 2 * AGAIN_MAX_S:
-            fresh = _Told(now_s, AGAIN_FIRST_S)
-        elif now_s >= told.at_s + told.pause_s:
-            fresh = _Told(now_s, min(2 * told.pause_s, AGAIN_MAX_S))
+    def _is_due(self, service: ServiceKey, kind: _Problem, now_s: float) -> bool:
+        """Return whether a problem should be reported now, and if so record that it was."""
+        last = self._reported.pop((service, kind), None)
+        if last is None or now_s >= last.at_s + 2 * AGAIN_MAX_S:
+            fresh = _Reported(now_s, AGAIN_FIRST_S)
+        elif now_s >= last.at_s + last.pause_s:
+            fresh = _Reported(now_s, min(2 * last.pause_s, AGAIN_MAX_S))
         else:
-            self._told[service, kind] = told
+            self._reported[service, kind] = last
             return False
-        while len(self._told) >= KEPT_MAX:
-            del self._told[next(iter(self._told))]
-        self._told[service, kind] = fresh
+        while len(self._reported) >= KEPT_MAX:
+            del self._reported[next(iter(self._reported))]
+        self._reported[service, kind] = fresh
         return True
 
 
-def _kinds(report: AttemptReport) -> tuple[_Kind, ...]:
-    """Return the troubles of a task; a crash loop is reported when one of its containers ends."""
-    kind = _kind(report)
+def _problems_of(report: AttemptReport) -> tuple[_Problem, ...]:
+    """Return a task's problems; a crash loop is reported when one of its containers exits."""
+    kind = _state_problem(report)
     kinds = () if kind is None else (kind,)
     is_loop = len(report.short_runs_s) >= LOOP_RUNS and report.next_attempt_unix_s > 0
-    return (*kinds, _Kind.CRASH_LOOP) if is_loop else kinds
+    return (*kinds, _Problem.CRASH_LOOP) if is_loop else kinds
 
 
-def _kind(report: AttemptReport) -> _Kind | None:
-    """Return the trouble of a task, or None."""
+def _state_problem(report: AttemptReport) -> _Problem | None:
+    """Return the problem that a task's state indicates, or None."""
     match report.state:
         case AttemptState.FAILED:
-            return _Kind.FAILED
+            return _Problem.FAILED
         case AttemptState.REJECTED:
-            return _Kind.REJECTED
+            return _Problem.REJECTED
         case AttemptState.PULLING if report.reason:
-            return _Kind.IMAGE
+            return _Problem.IMAGE
         case AttemptState.RUNNING if report.health is Health.UNHEALTHY:
-            return _Kind.UNHEALTHY
+            return _Problem.UNHEALTHY
         case _:
             return None
 
 
-def _is_known(last: AttemptReport | None, now: AttemptReport, kind: _Kind) -> bool:
-    """Return whether the last report had the same trouble of the same attempt."""
-    return last is not None and last.attempt == now.attempt and kind in _kinds(last)
+def _is_known(last: AttemptReport | None, now: AttemptReport, kind: _Problem) -> bool:
+    """Return whether the previous report had the same problem in the same attempt."""
+    return last is not None and last.attempt == now.attempt and kind in _problems_of(last)
 
 
-def _event(kind: _Kind, members: list[tuple[SlotKey, AttemptReport]]) -> EventDraft:
-    """Return one event for the tasks of a service that have the same trouble."""
+def _event(kind: _Problem, members: list[tuple[SlotKey, AttemptReport]]) -> EventDraft:
+    """Return one event for the tasks of a service that have the same problem."""
     slot, report = min(members, key=lambda member: member[0])
     subject = f"{slot.project}/{slot_name(slot.service, slot.slot)}"
     more = f" and {len(members) - 1} more" if len(members) > 1 else ""
     again = f" at attempt {report.attempt}" if report.attempt > 1 else ""
     code = "" if report.exit_code is None else f"exit code {report.exit_code}"
-    words = report.reason if code in report.reason else f"{code}: {report.reason}".strip(": ")
-    message = f"{subject}{more} {_SAID[kind]}{again}" + (f": {words}" if words else "")
+    detail = report.reason if code in report.reason else f"{code}: {report.reason}".strip(": ")
+    message = f"{subject}{more} {_PHRASES[kind]}{again}" + (f": {detail}" if detail else "")
     fields = (("attempt", str(report.attempt)), ("task_id", report.task_id))
     return EventDraft(EventKind.TASK, EventLevel.WARNING, subject, message, kind.value, fields)
 
@@ -170,24 +169,24 @@ def verdict_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
         known, rollout = before.rollouts.get(key), after.rollouts.get(key)
         if rollout is not None and (known is None or known.state is not rollout.state):
             yield from _rollout_event(rollout)
-        if rollout is not None and _share(rollout) not in (None, _share(known)):
+        if rollout is not None and _canary_share(rollout) not in (None, _canary_share(known)):
             subject = subject_of(rollout.service)
-            share = f"gets {_share(rollout)} % of the traffic"
+            share = f"gets {_canary_share(rollout)} % of the traffic"
             message = f"revision {rollout.to_revision} of {subject} {share}"
             yield EventDraft(EventKind.ROLLOUT, EventLevel.INFO, subject, message, "traffic moved")
     for slot in sorted(differing(before.job_verdicts, after.job_verdicts)):
         verdict = after.job_verdicts.get(slot)
         record = after.services.get(slot.service_key)
         if verdict is None or not verdict.exit_code or (record and record.spec.dray.run):
-            continue  # `run_events` tells of runs
+            continue  # `run_events` covers job runs
         subject = f"{slot.project}/{slot_name(slot.service, slot.slot)}"
-        words = verdict.reason or f"exit code {verdict.exit_code}"
-        message = f"job {subject} has failed: {words}"
+        detail = verdict.reason or f"exit code {verdict.exit_code}"
+        message = f"job {subject} has failed: {detail}"
         yield EventDraft(EventKind.JOB, EventLevel.WARNING, subject, message, "job failed")
 
 
-def _share(rollout: RolloutVerdict | None) -> int | None:
-    """Return what a canary update gives the new revision; None: there is none."""
+def _canary_share(rollout: RolloutVerdict | None) -> int | None:
+    """Return the new revision's share of traffic in a running canary update, or None."""
     if rollout is None or rollout.canary is None or rollout.state is not RolloutState.RUNNING:
         return None
     return rollout.canary.share
@@ -197,7 +196,7 @@ def _rollout_event(rollout: RolloutVerdict) -> Iterator[EventDraft]:
     subject = subject_of(rollout.service)
     update = f"the update of {subject} to revision {rollout.to_revision}"
     back = "is being rolled back"
-    told = {
+    event = {
         RolloutState.PAUSED: (f"{update} was stopped", EventLevel.WARNING, "update stopped"),
         RolloutState.ROLLING_BACK: (f"{update} {back}", EventLevel.WARNING, "reverted"),
         RolloutState.ROLLED_BACK: (
@@ -207,7 +206,7 @@ def _rollout_event(rollout: RolloutVerdict) -> Iterator[EventDraft]:
         ),
         RolloutState.COMPLETED: (f"{update} is complete", EventLevel.INFO, "update complete"),
     }.get(rollout.state)
-    if told is not None:
-        message, level, reason = told
-        words = f"{message}: {rollout.message}" if rollout.message else message
-        yield EventDraft(EventKind.ROLLOUT, level, subject, words, reason)
+    if event is not None:
+        message, level, reason = event
+        text = f"{message}: {rollout.message}" if rollout.message else message
+        yield EventDraft(EventKind.ROLLOUT, level, subject, text, reason)

@@ -1,12 +1,12 @@
-"""Packs steps into transactions, each of which may be the last that is committed.
+"""Packs a round's steps into etcd transactions, so that committing any prefix of them is safe.
 
 Steps are taken in order into batches. A batch writes each changed assignment once, as it is after
-the batch's steps; a later batch may write the same one again. So each transaction contains whole
-steps, and the next plan can start from any number of committed ones.
+the batch's steps; a later batch may write it again. So each transaction contains complete steps,
+and the next plan can start from any number of committed ones.
 
-Every transaction compares: the leader key (no other leader since), the cluster's record (no restore
+Every transaction compares the leader key (no other leader since), the cluster record (no restore
 since), and the mod revision of every key that it writes. After a conflict nothing more is written,
-since the plan was made from an outdated state.
+since the plan was made from outdated state.
 """
 
 from __future__ import annotations
@@ -77,15 +77,19 @@ class Batch:
             revisions: Current mod revision of every existing key.
         """
         compares = [
-            Compare(each.key, CompareField.MOD_REVISION, revisions.get(each.key, StoreRevision(0)))
-            for each in self.operations
+            Compare(
+                operation.key,
+                CompareField.MOD_REVISION,
+                revisions.get(operation.key, StoreRevision(0)),
+            )
+            for operation in self.operations
         ]
         return Txn((*fences, *compares), self.operations, applies_once=True)
 
     @property
     def keys(self) -> tuple[str, ...]:
         """The keys that it writes."""
-        return tuple(each.key for each in self.operations if isinstance(each, Put))
+        return tuple(operation.key for operation in self.operations if isinstance(operation, Put))
 
 
 def fences_of(snapshot: Snapshot, leader: Compare) -> tuple[Compare, ...]:
@@ -112,17 +116,17 @@ def verdict_batches(snapshot: Snapshot, changes: Iterable[VerdictChange]) -> Ite
 
 
 def joined(verdicts: Iterable[Batch], steps: Iterable[Batch]) -> list[Batch]:
-    """Return the transactions of a round: verdicts, then steps; one if they are few.
+    """Return the transactions of a round: verdicts, then steps; merged into one if small.
 
-    Nodes learn of steps when they are committed, and each transaction takes several disks' time.
+    Nodes learn of steps only after the commit, and each transaction waits for several disk syncs.
     """
     first, second = list(verdicts), list(steps)
     if len(first) != 1 or not second:
         return [*first, *second]
     operations = (*first[0].operations, *second[0].operations)
-    size_bytes = sum(len(each.value) for each in operations if isinstance(each, Put))
+    size_bytes = sum(len(operation.value) for operation in operations if isinstance(operation, Put))
     is_small = len(operations) <= _JOINED_KEYS_MAX and size_bytes <= _JOINED_BYTES_MAX
-    if not is_small or len({each.key for each in operations}) < len(operations):
+    if not is_small or len({operation.key for operation in operations}) < len(operations):
         return [*first, *second]
     return [replace(second[0], operations=operations), *second[1:]]
 
@@ -152,27 +156,27 @@ def _operations(snapshot: Snapshot, change: VerdictChange) -> list[Operation]:
 def batches_of(
     snapshot: Snapshot, steps: Iterable[Step], epoch: Epoch, *, keys_max: int = KEYS_MAX
 ) -> Iterator[Batch]:
-    """Yield the transactions that carry out steps; any of them may be the last.
+    """Yield the transactions that commit steps; committing any prefix of them is safe.
 
-    Stops and removals come first, so that no task starts in room that a later transaction would
-    free.
+    Stops and removals come first, so that no task starts on capacity that a later transaction
+    frees.
 
     Args:
-        snapshot: The snapshot of the steps.
+        snapshot: The snapshot that the steps were planned from.
         steps: The steps.
         epoch: The leader's term, for the written assignments.
-        keys_max: Limit of keys in one transaction; a step that needs more has one of its own.
+        keys_max: The maximum number of keys in one transaction; a larger step gets its own.
     """
-    work = _Work(snapshot, epoch, keys_max)
-    for step in _grouped(steps):
-        if not work.add(step):
-            yield work.closed()
-            assert work.add(step), "an empty batch takes any step"
-    if work.steps:
-        yield work.closed()
+    builder = _BatchBuilder(snapshot, epoch, keys_max)
+    for step in _sort_steps(steps):
+        if not builder.add(step):
+            yield builder.closed()
+            assert builder.add(step), "an empty batch takes any step"
+    if builder.steps:
+        yield builder.closed()
 
 
-def _grouped(steps: Iterable[Step]) -> list[Step]:
+def _sort_steps(steps: Iterable[Step]) -> list[Step]:
     """Return the steps sorted so that those of the same nodes are together.
 
     Ends come first, then steps of one node, then those of two, by their nodes.
@@ -186,7 +190,7 @@ def _grouped(steps: Iterable[Step]) -> list[Step]:
 
 
 @dataclass(slots=True)
-class _Work:
+class _BatchBuilder:
     """The batch that is being filled, and the assignments after it.
 
     Attributes:
@@ -209,7 +213,7 @@ class _Work:
     def add(self, step: Step) -> bool:
         """Apply a step; return False, without a change, if the batch has no room for it."""
         new = [node_id for node_id in step.node_ids if node_id not in self.touched]
-        added_bytes = sum([_growth(edit) for edit in step.edits])
+        added_bytes = sum([_added_bytes(edit) for edit in step.edits])
         if new:
             added_bytes += sum(map(self._bytes, new))
         if step.pins:
@@ -232,18 +236,21 @@ class _Work:
     def closed(self) -> Batch:
         """Return the batch, and start the next one."""
         assignments = tuple(self._assignment(node_id) for node_id in sorted(self.touched))
-        puts = (Put(assignment_key(each.node_id), encode(each)) for each in assignments)
+        puts = (
+            Put(assignment_key(assignment.node_id), encode(assignment))
+            for assignment in assignments
+        )
         batch = Batch((*puts, *self.pins), assignments, tuple(self.steps))
         self.touched, self.pins, self.steps, self.size_bytes = set(), [], [], 0
         return batch
 
     def _tasks(self, node_id: NodeId) -> dict[TaskId, TaskAssignment]:
-        found = self.tasks.get(node_id)
-        if found is None:
+        tasks = self.tasks.get(node_id)
+        if tasks is None:
             stored = self.snapshot.assignments.get(node_id)
             listed = () if stored is None else stored.tasks
-            found = self.tasks[node_id] = {task.task_id: task for task in listed}
-        return found
+            tasks = self.tasks[node_id] = {task.task_id: task for task in listed}
+        return tasks
 
     def _bytes(self, node_id: NodeId) -> int:
         """Return an upper bound of what a node's assignment takes as it is now."""
@@ -274,7 +281,7 @@ def _apply(edit: Edit, tasks: dict[TaskId, TaskAssignment]) -> None:
             assert_never(edit)
 
 
-def _growth(edit: Edit) -> int:
+def _added_bytes(edit: Edit) -> int:
     """Return an upper bound of the bytes that an edit adds."""
     if not isinstance(edit, Add):
         return 0
@@ -286,4 +293,4 @@ def _growth(edit: Edit) -> int:
 def _devices_bytes(task: TaskAssignment) -> int:
     if not task.gpu_ids:
         return 0
-    return sum(_SERVICE_BYTES + 4 * len(each) for each in task.gpu_ids)
+    return sum(_SERVICE_BYTES + 4 * len(gpu_id) for gpu_id in task.gpu_ids)

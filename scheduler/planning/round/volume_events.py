@@ -1,4 +1,4 @@
-"""Makes events of volumes whose current copy has changed."""
+"""Generates cluster events for volumes that moved, were recovered, or restarted empty."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Automatic scaling: how many replicas a service should have for its load."""
+"""Service autoscaling: computes how many replicas a service needs for its load."""
 
 from dray.scheduler.planning.scaling.decision import SHRINK_AFTER_S, Course, decide
 from dray.scheduler.planning.scaling.loads import serving_task, wishes_of

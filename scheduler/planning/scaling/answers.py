@@ -1,4 +1,4 @@
-"""Reads what the leader is answered when it asks for a measure."""
+"""Parses external autoscaling metrics from Prometheus responses and command output."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Final
 
 __all__ = ["SAID_MAX", "Answer", "prometheus_answer", "queue_answer"]
 
-SAID_MAX: Final = 100  # characters of a wrong answer that are repeated
+SAID_MAX: Final = 100  # of an invalid response that an error message quotes
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A number, or why there is none."""
+    """A metric's value, or why it is unavailable."""
 
     value: float | None = None
     problem: str = ""
@@ -31,7 +31,7 @@ def prometheus_answer(body: bytes) -> Answer:
             if len(result) != 1:
                 return Answer(problem=f"the query has {len(result)} results, but must have one")
             result = result[0]["value"]
-        return _number(str(result[1]))
+        return _parse_number(str(result[1]))
     except (ValueError, LookupError, TypeError, RecursionError):
         return Answer(problem="the answer is not a number from Prometheus")
 
@@ -40,12 +40,12 @@ def queue_answer(output: bytes, exit_code: int | None) -> Answer:
     """Return the number that a command has printed."""
     text = output.decode(errors="replace").strip()
     if exit_code:
-        said = f": {text[:SAID_MAX]}" if text else ""
-        return Answer(problem=f"the command ended with exit code {exit_code}{said}")
-    return _number(text)
+        detail = f": {text[:SAID_MAX]}" if text else ""
+        return Answer(problem=f"the command ended with exit code {exit_code}{detail}")
+    return _parse_number(text)
 
 
-def _number(text: str) -> Answer:
+def _parse_number(text: str) -> Answer:
     try:
         value = float(text)
     except ValueError:

@@ -1,6 +1,7 @@
-"""Says which hosts the leader may ask for a measure.
+"""Checks a Prometheus host against the operator's allowlist (`prometheus_hosts`).
 
-Whoever may apply a project writes the address, and the leader reaches hosts that its users do not.
+Anyone who may deploy a project chooses the address, and the leader can reach hosts that its users
+cannot.
 """
 
 from __future__ import annotations
@@ -12,16 +13,16 @@ __all__ = ["may_ask"]
 
 
 def may_ask(host: str, allowed: Iterable[str]) -> bool:
-    """Return whether the operator has named a host.
+    """Return whether the allowlist matches a host.
 
     Args:
         host: A name or an address.
         allowed: Names, addresses, ranges, `*.example.com` for all names below one, and `*` for all.
     """
-    return any(_includes(each.strip().lower(), host.lower()) for each in allowed)
+    return any(_matches(pattern.strip().lower(), host.lower()) for pattern in allowed)
 
 
-def _includes(allowed: str, host: str) -> bool:
+def _matches(allowed: str, host: str) -> bool:
     if allowed in ("*", host):
         return bool(host)
     try:

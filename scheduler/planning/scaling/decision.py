@@ -1,8 +1,8 @@
-"""Decides how many replicas a service has: it grows at once, and shrinks after `SHRINK_AFTER_S`.
+"""Stabilizes autoscaling decisions: scales up quickly, and down only after `SHRINK_AFTER_S`.
 
-It shrinks to the highest wish of that time, as with Kubernetes' HorizontalPodAutoscaler, and grows
-to the lower one of two wishes in a row: a load that comes and goes starts and ends no tasks. A
-number that somebody else has set (a user, or an earlier leader) counts as a wish.
+Like Kubernetes' HorizontalPodAutoscaler, it scales down to the highest recommendation within that
+window. It scales up to the lower of two consecutive recommendations, so that a brief spike starts
+no tasks. A replica count set by a user or an earlier leader counts as a recommendation.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ SHRINK_AFTER_S: Final = 300.0
 
 @dataclass(frozen=True, slots=True)
 class Course:
-    """What has been asked for a service.
+    """The autoscaler's state for one service.
 
     Attributes:
-        replicas: What was decided last.
-        asked: The last wish.
-        wishes: Numbers of replicas with their times (monotonic clock), oldest first. Each is higher
-            than those that follow: the others decide nothing any more.
+        replicas: The last decision.
+        asked: The last recommendation.
+        wishes: Recent recommendations with their times (monotonic clock), oldest first. Each is
+            higher than all later ones; the others can no longer matter.
     """
 
     replicas: int
@@ -36,7 +36,7 @@ class Course:
 
     @property
     def held(self) -> int:
-        """The highest wish."""
+        """The highest recommendation in the scale-down window."""
         return self.wishes[0][1]
 
 
@@ -47,27 +47,29 @@ def decide(
     course: Course | None,
     now_s: float,
 ) -> Course:
-    """Return the course of a service with the decision in `replicas`.
+    """Return a service's next autoscaler state, with the decision in `replicas`.
 
     Args:
-        bounds: Its bounds.
-        now: The replicas that it should have at present.
-        wishes: What its targets ask for; while one is not known, nothing shrinks.
-        course: Its course so far; None: this leader has not looked at it yet.
+        bounds: Its autoscaling settings.
+        now: Its current desired replica count.
+        wishes: The recommendation of each target; while one is unknown, it does not scale down.
+        course: The previous state; None: this leader has not evaluated the service yet.
         now_s: Monotonic clock.
     """
     if course is None or course.replicas != now:
         course = Course(now, now, ((now_s, now),))
-    known = [wish.replicas for wish in wishes if wish.replicas is not None]
-    asked = max(known, default=now)
+    known = [
+        recommendation.replicas for recommendation in wishes if recommendation.replicas is not None
+    ]
+    recommended = max(known, default=now)
     if len(known) < len(wishes):
-        asked = max(asked, now)
-    asked = bounds.clamped(asked)
-    still = tuple(
+        recommended = max(recommended, now)
+    recommended = bounds.clamped(recommended)
+    higher = tuple(
         (at_s, number)
         for at_s, number in course.wishes
-        if number > asked and now_s - at_s < SHRINK_AFTER_S
+        if number > recommended and now_s - at_s < SHRINK_AFTER_S
     )
-    held = (*still, (now_s, asked))
-    replicas = max(min(asked, course.asked), min(now, held[0][1]))
-    return Course(bounds.clamped(replicas), asked, held)
+    window = (*higher, (now_s, recommended))
+    replicas = max(min(recommended, course.asked), min(now, window[0][1]))
+    return Course(bounds.clamped(replicas), recommended, window)

@@ -1,4 +1,4 @@
-"""Makes events of services that were scaled automatically."""
+"""Generates cluster events for services whose replica count the autoscaler changed."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from dray.views import ScalingWish
 
 __all__ = ["WARM_S", "serving_task", "wishes_of"]
 
-WARM_S: Final = 30.0  # what a task uses before that is its start, not its load
+WARM_S: Final = 30.0  # usage before this reflects startup, not load
 
 
 def wishes_of(
@@ -26,40 +26,46 @@ def wishes_of(
     requests_per_s: float | None,
     now_unix_s: float,
 ) -> tuple[ScalingWish, ...]:
-    """Return what the targets of a service ask for.
+    """Return the recommendation of each autoscaling target of a service.
 
     Args:
-        record: The service; it has replicas.
+        record: The service; it is replicated.
         held: Its tasks by slot.
-        observed: The reports of nodes.
-        usage: What tasks use; an absent one is unknown.
-        answers: What the leader was answered, by target.
-        requests_per_s: What proxies bring the service; None: no proxy has reported yet.
+        observed: The node reports.
+        usage: Resource usage by task; an absent task is unknown.
+        answers: External metric values, by target.
+        requests_per_s: The service's ingress request rate; None: no proxy has reported yet.
         now_unix_s: Wall clock.
     """
-    bounds, now = record.spec.dray.autoscale, record.spec.mode.replicas
+    bounds, replicas = record.spec.dray.autoscale, record.spec.mode.replicas
     assert bounds is not None, record.spec.name
-    warm = [usage[each] for each in _warm(held, now, observed, now_unix_s) if each in usage]
+    warm = [
+        usage[task_id]
+        for task_id in _warmed_up_tasks(held, replicas, observed, now_unix_s)
+        if task_id in usage
+    ]
     task = record.spec.task
-    found = []
+    recommendations = []
     if goal := bounds.cpu_percent_target:
-        cpu = [100 * each.cpu_millis / task.cpu_share_millis for each in warm]
-        found.append(by_average("cpu_percent", goal, cpu, now))
+        cpu = [100 * sample.cpu_millis / task.cpu_share_millis for sample in warm]
+        recommendations.append(by_average("cpu_percent", goal, cpu, replicas))
     if (goal := bounds.memory_percent_target) and (base := task.memory_share_bytes):
-        memory = [100 * each.memory_bytes / base for each in warm]
-        found.append(by_average("memory_percent", goal, memory, now))
+        memory = [100 * sample.memory_bytes / base for sample in warm]
+        recommendations.append(by_average("memory_percent", goal, memory, replicas))
     if goal := bounds.connections_target:
-        known = [usage[each] for each in _tasks(held) if each in usage]
-        total = Answer(sum(each.connections_millis for each in known) / 1000)
+        known = [usage[task_id] for task_id in _task_ids(held) if task_id in usage]
+        total = Answer(sum(sample.connections_millis for sample in known) / 1000)
         total = total if known else Answer(problem="no replica is running")
-        found.append(_by_answer("connections", goal, total, now))
+        recommendations.append(_recommend_from_metric("connections", goal, total, replicas))
     if goal := bounds.requests_target:
         counted = Answer(requests_per_s, "" if requests_per_s is not None else "no proxy reports")
-        found.append(_by_answer("requests", goal, counted, now))
-    for target, asked in (("prometheus", bounds.prometheus), ("queue", bounds.queue)):
-        if asked is not None:
-            found.append(_by_answer(target, asked.target, answers[target], now))
-    return tuple(found)
+        recommendations.append(_recommend_from_metric("requests", goal, counted, replicas))
+    for target, setting in (("prometheus", bounds.prometheus), ("queue", bounds.queue)):
+        if setting is not None:
+            recommendations.append(
+                _recommend_from_metric(target, setting.target, answers[target], replicas)
+            )
+    return tuple(recommendations)
 
 
 def serving_task(held: Mapping[int, list[AssignedTask]], observed: Observed) -> AssignedTask | None:
@@ -71,17 +77,17 @@ def serving_task(held: Mapping[int, list[AssignedTask]], observed: Observed) -> 
     return None
 
 
-def _by_answer(target: str, goal: float, answer: Answer, now: int) -> ScalingWish:
+def _recommend_from_metric(target: str, goal: float, answer: Answer, replicas: int) -> ScalingWish:
     if answer.value is None:
         return ScalingWish(target, goal, problem=answer.problem)
-    return by_total(target, goal, answer.value, now)
+    return by_total(target, goal, answer.value, replicas)
 
 
-def _tasks(held: Mapping[int, list[AssignedTask]]) -> Iterator[TaskId]:
+def _task_ids(held: Mapping[int, list[AssignedTask]]) -> Iterator[TaskId]:
     return (item.task.task_id for items in held.values() for item in items)
 
 
-def _warm(
+def _warmed_up_tasks(
     held: Mapping[int, list[AssignedTask]], replicas: int, observed: Observed, now_unix_s: float
 ) -> Iterator[TaskId]:
     """Yield the tasks that have served for a while, at most one of each slot."""
