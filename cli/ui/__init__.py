@@ -1,1 +1,1 @@
-"""One screen for the whole cluster: `dray ui`."""
+"""Implements `dray ui`, the full-screen terminal UI (TUI) for a cluster."""

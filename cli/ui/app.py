@@ -1,4 +1,4 @@
-"""Puts the screen onto the terminal with Textual, and passes on keys and clicks."""
+"""Runs the TUI as a Textual app: draws the session, forwards input and performs its effects."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ if TYPE_CHECKING:
 
 __all__ = ["ClusterApp"]
 
-REFRESH_S: Final = 0.5  # news is shown so often; keys are answered at once
+REFRESH_S: Final = 0.5  # for cluster changes; keys redraw immediately
 GATHER_S: Final = 0.05
-EXPLAINED_S: Final = 5.0  # for so long an explanation is not asked for again
+EXPLAINED_S: Final = 5.0  # an explanation is cached this long
 WHEEL_ROWS: Final = 3
 SHELL: Final = ("sh", "-c", "command -v bash >/dev/null && exec bash; exec sh")
-NO_SHELL: Final = 126  # from this status on the engine could not run it
+NO_SHELL: Final = 126  # this status or higher: the engine could not run it
 
 _STYLES: Final = {tone: Style.parse(look) for tone, look in LOOKS.items()}
 _SELECTED: Final = Style(reverse=True)
@@ -49,10 +49,10 @@ _COLORLESS: Final = {tone: style.without_color for tone, style in _STYLES.items(
 
 
 class Canvas(Widget, can_focus=True):
-    """Shows the lines of the session's frame, and draws those anew that have changed.
+    """The widget that shows the session's frame, and redraws only the lines that changed.
 
     Attributes:
-        lines: What it shows.
+        lines: The lines on screen.
     """
 
     DEFAULT_CSS = "Canvas { width: 100%; height: 100%; }"
@@ -66,7 +66,7 @@ class Canvas(Widget, can_focus=True):
         is_color: bool,
         clock: Clock,
     ) -> None:
-        """Show a session; `perform` gets what keys want done."""
+        """Show a session; `perform` receives the effects of keys and clicks."""
         super().__init__()
         self._session = session
         self._perform = perform
@@ -95,7 +95,7 @@ class Canvas(Widget, can_focus=True):
             self.refresh(*changed)
 
     def draw_soon(self) -> None:
-        """Show the session shortly: many news in a row are drawn once."""
+        """Schedule a redraw, so that a burst of updates is drawn once."""
         if not self._is_waiting:
             self._is_waiting = True
             self.set_timer(GATHER_S, self.draw)
@@ -134,12 +134,12 @@ class Canvas(Widget, can_focus=True):
             self._do(self._session.click(line, event.x, is_double=event.chain == 2))
 
     def on_mouse_scroll_down(self) -> None:
-        """Go down."""
+        """Scroll down."""
         self._session.page.move(WHEEL_ROWS)
         self.draw()
 
     def on_mouse_scroll_up(self) -> None:
-        """Go up."""
+        """Scroll up."""
         self._session.page.move(-WHEEL_ROWS)
         self.draw()
 
@@ -154,7 +154,7 @@ class Canvas(Widget, can_focus=True):
 
 
 class ClusterApp(App[None]):
-    """The application: draws the session, and carries out its effects.
+    """The Textual application, which draws the session and performs its effects.
 
     Attributes:
         canvas: The one thing on it.
@@ -174,14 +174,14 @@ class ClusterApp(App[None]):
         is_color: bool = True,
         clock: Clock | None = None,
     ) -> None:
-        """Show a session.
+        """Create the app for a session.
 
         Args:
-            session: What is shown.
+            session: The UI state.
             client: A client of its cluster.
-            news: Keeps the session up to date; the screen ends with it.
-            access: Flags that lead a command to the same cluster.
-            begins: Called before it takes the terminal.
+            news: The task that keeps the session up to date; the app exits when it ends.
+            access: The flags that direct a subcommand to the same cluster.
+            begins: Called before the app takes over the terminal.
             is_color: Whether to use colours.
             clock: The wall clock.
         """
@@ -201,19 +201,19 @@ class ClusterApp(App[None]):
         yield self.canvas
 
     def on_load(self) -> None:
-        """Have the terminal as it was."""
+        """Let the splash screen restore the terminal before Textual takes it over."""
         if self._begins is not None:
             self._begins()
 
     def on_mount(self) -> None:
-        """Begin to follow the cluster."""
+        """Start the refresh and sampling timers."""
         self.canvas.focus()
         self.set_interval(REFRESH_S, self.show_news)
         self.set_interval(SAMPLE_S, self._session.sample)
         self.show_news()
 
     def show_news(self) -> None:
-        """Show what has changed; ages and notes change by themselves."""
+        """Redraw with the latest cluster state; ages change even without updates."""
         if self._news is not None and self._news.done():
             self.exit()
         version = self._session.cluster.version
@@ -225,7 +225,7 @@ class ClusterApp(App[None]):
         self.canvas.draw()
 
     def _fill(self) -> None:
-        """Ask for the content of a page that has just been opened."""
+        """Load the content of a page that was just opened or invalidated."""
         page = self._session.page
         if self._filled == (page, page.editions):
             return
@@ -236,23 +236,23 @@ class ClusterApp(App[None]):
         self._begin(work, group="page", page=page)
 
     def _explain(self) -> None:
-        """Ask why the selected service is not as it should be."""
+        """Fetch the explanation for the selected service if it is unhealthy."""
         session, now_s = self._session, self._clock.unix_s()
-        service, known = session.unexplained(), session.explanation
-        if service is None or (known.service == service and now_s - known.asked_s < EXPLAINED_S):
+        service, cached = session.unexplained(), session.explanation
+        if service is None or (cached.service == service and now_s - cached.asked_s < EXPLAINED_S):
             return
-        lines = known.lines if known.service == service else ()
+        lines = cached.lines if cached.service == service else ()
         session.explanation = Explanation(service, lines, now_s)
 
         async def ask() -> None:
-            with suppress(DrayError):  # nobody has asked; the foot says when the cluster is away
-                found = await explained(service, self._client)
-                session.explanation = Explanation(service, found, now_s)
+            with suppress(DrayError):  # optional; the footer reports an outage
+                explanation = await explained(service, self._client)
+                session.explanation = Explanation(service, explanation, now_s)
 
         self._begin(ask(), group="explanation")
 
     def _perform(self, effect: Effect | None) -> None:
-        """Do what a key wants."""
+        """Perform an effect."""
         match effect:
             case None:
                 self._fill()
@@ -275,9 +275,10 @@ class ClusterApp(App[None]):
     def _begin(
         self, work: Coroutine[Any, Any, None], *, group: str, page: Page | None = None
     ) -> None:
-        """Do something in the background; what fails is said, on the page that needed it if any.
+        """Run work in the background; show a failure on `page` if given, else in the footer.
 
-        It takes the place of earlier work of its group, but for changes: those come to their end.
+        It cancels earlier work of its group, except in the group "change", whose work always
+        completes.
         """
 
         async def run() -> None:
@@ -308,13 +309,13 @@ class ClusterApp(App[None]):
             await asyncio.to_thread(_write_new, path, text)
         except OSError as error:
             self._session.tell(f"{path}: {error.strerror}", is_bad=True)
-        except RuntimeError as error:  # "~name" of nobody
+        except RuntimeError as error:  # "~name" of an unknown user
             self._session.tell(f"{path}: {error}", is_bad=True)
         else:
             self._session.tell(f"Wrote {path}")
 
     async def _shell(self, target: TaskTarget, name: str) -> None:
-        """Lend the terminal to a shell; nothing else is drawn until that ends."""
+        """Suspend the TUI and run a shell in a container until it exits."""
         from dray.cli.screen.terminal import attached, terminal_size
 
         with self.suspend(), self.batch_update():
@@ -330,7 +331,7 @@ class ClusterApp(App[None]):
             self._session.tell(note, is_bad=True)
 
     async def _run(self, arguments: Sequence[str]) -> None:
-        """Lend the terminal to a command of dray, until somebody has read what it says."""
+        """Suspend the TUI and run a dray command, until the user has read its output."""
         from dray.cli.screen.lending import lent
 
         with self.suspend(), self.batch_update():

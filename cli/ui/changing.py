@@ -1,4 +1,4 @@
-"""Asks the cluster what a change would do, and carries it out."""
+"""Dry-runs a change requested in the TUI for its confirmation prompt, and then applies it."""
 
 from __future__ import annotations
 
@@ -49,11 +49,11 @@ if TYPE_CHECKING:
 
 __all__ = ["carry_out", "planned"]
 
-_DRY = Write(dry_run=True)
+_DRY_RUN = Write(dry_run=True)
 
 
 async def planned(change: Change, client: Client, services: Mapping[str, Service]) -> Question:
-    """Return the question about a change, with what it would do.
+    """Dry-run a change, and return the confirmation prompt that describes its effect.
 
     Args:
         change: The change.
@@ -65,14 +65,16 @@ async def planned(change: Change, client: Client, services: Mapping[str, Service
     """
     match change:
         case Scale():
-            scaled = await client.scale_services(change.project, _replicas(change), _DRY)
+            scaled = await client.scale_services(change.project, _replicas(change), _DRY_RUN)
             return scale_question(change, scaled.actions, services)
         case Restart():
             for project, names in _by_project(change):
-                await client.restart_services(project, names, _DRY)
+                await client.restart_services(project, names, _DRY_RUN)
             return restart_question(change, services)
         case Revert(service, revision):
-            reply = await client.revert_service(service.project, service.service, revision, _DRY)
+            reply = await client.revert_service(
+                service.project, service.service, revision, _DRY_RUN
+            )
             kept = (await client.list_revisions(service.project, service.service)).revisions
             is_proven = all(has_served(each, kept) for each in kept if each.revision == revision)
             return revert_question(change, reply.service, is_proven=is_proven)
@@ -80,7 +82,7 @@ async def planned(change: Change, client: Client, services: Mapping[str, Service
             actions: list[PlannedAction] = []
             staying = []
             for node in nodes:
-                actions += (await client.update_node(node, _DRY, availability=wanted)).actions
+                actions += (await client.update_node(node, _DRY_RUN, availability=wanted)).actions
                 if wanted is Availability.DRAIN:
                     staying.append(await stays(client, node))
             return node_question(change, actions, [text for text in staying if text])
@@ -88,24 +90,24 @@ async def planned(change: Change, client: Client, services: Mapping[str, Service
             off = tuple(name for name in change.services if _is_off(change.project, name, services))
             if not off:
                 raise FailedPrecondition("it is not stopped")
-            numbers = [await _before(client, change.project, name) for name in off]
+            numbers = [await _previous_replicas(client, change.project, name) for name in off]
             known = replace(change, services=off, replicas=tuple(numbers))
-            await client.scale_services(change.project, _started(known), _DRY)
+            await client.scale_services(change.project, _start_replicas(known), _DRY_RUN)
             return start_question(known)
         case RunJob(service):
-            await client.run_service(service.project, service.service, write=_DRY)
+            await client.run_service(service.project, service.service, write=_DRY_RUN)
             return run_question(change)
         case Remove():
-            await _remove(change, client, _DRY)
+            await _remove(change, client, _DRY_RUN)
             return remove_question(change, services)
         case RemoveImages():
-            return images_question(await _with_prunes(change, client))
+            return images_question(await _resolve_unused_images(change, client))
         case RemoveVolumes():
-            return volumes_question(await _unused(change, client))
+            return volumes_question(await _check_volumes_unused(change, client))
 
 
 async def carry_out(change: Change, client: Client) -> None:
-    """Make a change.
+    """Apply a change.
 
     Raises:
         DrayError: It was refused; of several nodes or projects the earlier ones are changed.
@@ -122,7 +124,7 @@ async def carry_out(change: Change, client: Client) -> None:
             for node in nodes:
                 await client.update_node(node, availability=wanted)
         case Start():
-            await client.scale_services(change.project, _started(change))
+            await client.scale_services(change.project, _start_replicas(change))
         case RunJob(service):
             await client.run_service(service.project, service.service)
         case Remove():
@@ -143,14 +145,16 @@ def _is_off(project: str, name: str, services: Mapping[str, Service]) -> bool:
     return service is None or service.record.spec.mode.is_off
 
 
-def _started(change: Start) -> dict[str, int]:
+def _start_replicas(change: Start) -> dict[str, int]:
     return dict(zip(change.services, change.replicas, strict=True))
 
 
-async def _before(client: Client, project: str, service: str) -> int:
+async def _previous_replicas(client: Client, project: str, service: str) -> int:
     """Return how many replicas a service had when it last had any; one if it never did."""
     revisions = (await client.list_revisions(project, service)).revisions
-    return next((each.spec.mode.replicas for each in revisions if each.spec.mode.replicas), 1)
+    return next(
+        (revision.spec.mode.replicas for revision in revisions if revision.spec.mode.replicas), 1
+    )
 
 
 async def _remove(change: Remove, client: Client, write: Write) -> None:
@@ -160,40 +164,44 @@ async def _remove(change: Remove, client: Client, write: Write) -> None:
         await client.remove_project(change.project, write)
 
 
-async def _with_prunes(change: RemoveImages, client: Client) -> RemoveImages:
-    """Return the change with what can go from each node.
+async def _resolve_unused_images(change: RemoveImages, client: Client) -> RemoveImages:
+    """Return the change with the images that can be removed from each node.
 
     Raises:
-        FailedPrecondition: Nothing can.
+        FailedPrecondition: There are none.
     """
-    found, needed = await asyncio.gather(ask_nodes(client, with_sizes=True), needed_images(client))
-    prunes = pruned(found.nodes, needed, is_all=True)
+    inventory, needed = await asyncio.gather(
+        ask_nodes(client, with_sizes=True), needed_images(client)
+    )
+    prunes = pruned(inventory.nodes, needed, is_all=True)
     if chosen := set(change.images):
         prunes = [
-            replace(each, images=images, cache_bytes=0)
-            for each in prunes
-            if (images := tuple(it for it in each.images if it.image_id in chosen))
+            replace(prune, images=images, cache_bytes=0)
+            for prune in prunes
+            if (images := tuple(image for image in prune.images if image.image_id in chosen))
         ]
     if not prunes:
         kept = "containers, services or kept revisions need it"
         raise FailedPrecondition(kept if change.images else "there is nothing to remove")
-    await _check_removal(client, prunes[0].node)
+    await _check_removal_permitted(client, prunes[0].node)
     return replace(change, prunes=tuple(prunes))
 
 
-async def _unused(change: RemoveVolumes, client: Client) -> RemoveVolumes:
+async def _check_volumes_unused(change: RemoveVolumes, client: Client) -> RemoveVolumes:
     """Return the change with the volumes as they are now.
 
     Raises:
         FailedPrecondition: One is gone, or something uses it.
     """
-    await _check_removal(client, change.volumes[0].node)
-    found = await ask_nodes(client, {each.node for each in change.volumes}, with_sizes=True)
+    await _check_removal_permitted(client, change.volumes[0].node)
+    inventory = await ask_nodes(client, {volume.node for volume in change.volumes}, with_sizes=True)
     known = {
-        (node, each.name): each for node, storage in found.nodes.items() for each in storage.volumes
+        (node, volume.name): volume
+        for node, storage in inventory.nodes.items()
+        for volume in storage.volumes
     }
     volumes = []
-    for node, name in [(each.node, each.volume.name) for each in change.volumes]:
+    for node, name in [(volume.node, volume.volume.name) for volume in change.volumes]:
         volume = known.get((node, name))
         if volume is None:
             raise FailedPrecondition(f"{node} has no volume {name} any more")
@@ -204,11 +212,11 @@ async def _unused(change: RemoveVolumes, client: Client) -> RemoveVolumes:
     return RemoveVolumes(tuple(volumes))
 
 
-async def _check_removal(client: Client, node: str) -> None:
-    """Remove nothing from a node.
+async def _check_removal_permitted(client: Client, node: str) -> None:
+    """Check the user's permission by sending an empty removal to a node.
 
     Raises:
-        DrayError: The user's role does not allow more either.
+        DrayError: The user's role does not allow removals.
     """
     async for _ in client.remove_storage(node, StorageRemoval()):
         pass
@@ -216,17 +224,22 @@ async def _check_removal(client: Client, node: str) -> None:
 
 async def _remove_volumes(change: RemoveVolumes, client: Client) -> None:
     problems = []
-    for each in change.volumes:
-        removal = StorageRemoval(volumes=(each.volume.name,))
-        done = [it async for it in client.remove_storage(each.node, removal) if it.problem]
-        problems += [f"{shown_name(each.volume)} stays on {each.node}: {it.problem}" for it in done]
+    for volume in change.volumes:
+        removal = StorageRemoval(volumes=(volume.volume.name,))
+        done = [
+            result async for result in client.remove_storage(volume.node, removal) if result.problem
+        ]
+        problems += [
+            f"{shown_name(volume.volume)} stays on {volume.node}: {result.problem}"
+            for result in done
+        ]
     if problems:
         raise FailedPrecondition("; ".join(problems))
 
 
 def _by_project(change: Restart) -> list[tuple[str, list[str]]]:
-    found = sorted(change.services)
+    keys = sorted(change.services)
     return [
-        (project, [each.service for each in services])
-        for project, services in groupby(found, key=lambda each: each.project)
+        (project, [service.service for service in services])
+        for project, services in groupby(keys, key=lambda key: key.project)
     ]

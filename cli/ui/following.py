@@ -1,4 +1,4 @@
-"""Keeps what the screen knows of the cluster up to date."""
+"""Keeps the TUI's cluster state up to date from a watch stream."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ __all__ = ["follow_cluster"]
 async def follow_cluster(
     cluster: Cluster, client: Client, project: str = "", told: Callable[[], None] | None = None
 ) -> None:
-    """Keep a cluster up to date.
+    """Watch the cluster and apply every update.
 
     Args:
-        cluster: What is known of it.
-        client: A client of it.
-        project: Only this project; empty: all.
-        told: Called with all news.
+        cluster: The state to update.
+        client: A client of the cluster.
+        project: Only this project; empty for all.
+        told: Called after each update.
 
     Raises:
-        DrayError: It was refused. A cluster that is away is waited for.
+        DrayError: The watch was refused. An unreachable cluster is retried.
     """
     clock = SystemClock()
 

@@ -1,4 +1,4 @@
-"""Shows the screen while Textual, which draws it later on, is still being imported."""
+"""Draws the TUI's first frames directly, while the slow Textual import is still running."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 
 __all__ = ["Opening"]
 
-ENTER: Final = "\x1b[?1049h\x1b[?25l"  # another screen, without a cursor
+ENTER: Final = "\x1b[?1049h\x1b[?25l"  # and hide the cursor
 LEAVE: Final = "\x1b[?25h\x1b[?1049l"
 HOME: Final = "\x1b[H"
 
 
 class Opening:
-    """The terminal until Textual takes it over; keys that are pressed meanwhile wait for that."""
+    """Owns the terminal until Textual takes over; keys pressed meanwhile stay buffered."""
 
     def __init__(self, session: Session, *, is_color: bool) -> None:
         """Show a session."""
@@ -53,7 +53,7 @@ class Opening:
             self._write(LEAVE)
 
     def hand_over(self) -> None:
-        """Leave the terminal to Textual, which is about to change it, and to put it back."""
+        """Restore the terminal's mode for Textual, which saves and restores it itself."""
         self._is_over = True
         termios.tcsetattr(sys.stdin.fileno(), termios.TCSANOW, self._saved)
 
@@ -68,7 +68,7 @@ class Opening:
         self._drawn = shown
         self._session.refresh()
         lines = frame(self._session, size.columns, size.lines, now_s)
-        self._write(HOME + "\r\n".join(printed(it, is_color=self._is_color) for it in lines))
+        self._write(HOME + "\r\n".join(printed(line, is_color=self._is_color) for line in lines))
 
     def _write(self, text: str) -> None:
         assert self._out is not None

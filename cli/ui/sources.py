@@ -1,4 +1,4 @@
-"""Fills the pages whose content is asked for when they open: events, logs, history and others."""
+"""Loads the TUI pages whose content is fetched on demand: events, logs, history and others."""
 
 from __future__ import annotations
 
@@ -51,12 +51,12 @@ if TYPE_CHECKING:
 __all__ = ["Sources", "explained", "fill"]
 
 EVENTS_MAX: Final = 2_000  # the newest
-JOBS_S: Final = 3.0  # runs are asked for so often
+JOBS_S: Final = 3.0
 ROUTES_S: Final = 5.0
-STORED_S: Final = 15.0  # every node is asked what it stores
+STORED_S: Final = 15.0  # each refresh queries every node
 GRAPHS_S: Final = 10.0
 AT_ONCE: Final = 16  # projects or nodes
-NODES_MAX: Final = 32  # that may have run something before
+NODES_MAX: Final = 32  # other nodes queried, which may have run it earlier
 LINES_FIRST: Final = 200  # of each task
 LOG_LINES_EXPLAINED: Final = 20
 LOG_LINES_BESIDE: Final = 5
@@ -71,7 +71,7 @@ class Sources(NamedTuple):
 
 
 async def fill(page: Page, sources: Sources, changed: Callable[[], None]) -> None:
-    """Ask for what a page shows, and go on for as long as there is news.
+    """Load a page's content, and keep updating it if it can change.
 
     Args:
         page: The page.
@@ -91,22 +91,22 @@ async def fill(page: Page, sources: Sources, changed: Callable[[], None]) -> Non
             reply = await client.explain_service(place.project, place.service, LOG_LINES_EXPLAINED)
             page.add(Text(line) for line in ExplainView(reply).lines())
     elif isinstance(page, GraphPage):
-        await _repeat(lambda: _load_graphs(page, sources), page, changed, GRAPHS_S)
+        await _poll(lambda: _load_graphs(page, sources), page, changed, GRAPHS_S)
     elif isinstance(page, ListPage):
         if place.kind is Kind.EVENTS:
             await _follow_events(page, client, changed)
-        elif (source := _SOURCES.get(place.kind)) is not None:
+        elif (source := _LOADERS.get(place.kind)) is not None:
             load, every_s = source
-            await _repeat(lambda: load(page, sources), page, changed, every_s)
+            await _poll(lambda: load(page, sources), page, changed, every_s)
         elif place.kind is Kind.VOLUMES:
             await _follow_volumes(page, client, changed)
-        elif (table := await _table(place, sources)) is not None:
+        elif (table := await _load_table(place, sources)) is not None:
             page.show_table(table, keys=[row[0] for row in table.rows])
     changed()
 
 
 async def explained(service: ServiceKey, client: Client) -> tuple[str, ...]:
-    """Return why a service is not as it should be, without what its row says.
+    """Return the explanation of an unhealthy service, without what its row already shows.
 
     Raises:
         DrayError: The cluster did not say.
@@ -117,7 +117,7 @@ async def explained(service: ServiceKey, client: Client) -> tuple[str, ...]:
     )
 
 
-async def _table(place: Place, sources: Sources) -> Table | None:
+async def _load_table(place: Place, sources: Sources) -> Table | None:
     """Return the table of a page that is as a command would print it; None: it is none."""
     project, service, client = place.project, place.service, sources.client
     match place.kind:
@@ -144,23 +144,23 @@ async def _follow_events(page: ListPage, client: Client, changed: Callable[[], N
     async for reply in client.watch([WatchKind.EVENT], place.project, is_patient=True):
         if reply.is_reset:
             events.clear()
-        told = [each.event for each in reply.changes if each.event is not None]
-        events.extend(each for each in told if _is_about(each, place))
-        if told or reply.is_complete:
-            page.show([Entry(str(each.sequence), each.subject, each) for each in events])
+        received = [change.event for change in reply.changes if change.event is not None]
+        events.extend(event for event in received if _is_about(event, place))
+        if received or reply.is_complete:
+            page.show([Entry(str(event.sequence), event.subject, event) for event in events])
             changed()
 
 
-async def _repeat(
+async def _poll(
     load: Callable[[], Awaitable[str]], page: Page, changed: Callable[[], None], every_s: float
 ) -> None:
-    """Load a page again and again.
+    """Reload a page periodically.
 
     Args:
-        load: Loads it, and returns what is to be known of that; empty: nothing.
-        page: Keeps what it has while the cluster is away, and says so.
-        changed: Called when it has something new.
-        every_s: How long it stays as it is.
+        load: Loads it, and returns a notice about the content; empty for none.
+        page: Keeps its content, with a notice, while the cluster is unreachable.
+        changed: Called after each attempt.
+        every_s: The interval.
     """
     while True:
         try:
@@ -178,18 +178,18 @@ async def _repeat(
 
 async def _load_jobs(page: ListPage, sources: Sources) -> str:
     jobs = (await sources.client.list_jobs(page.place.project)).jobs
-    names = [f"{each.project}/{each.service}" for each in jobs]
+    names = [f"{job.project}/{job.service}" for job in jobs]
     page.show([Entry(name, name, job) for name, job in zip(names, jobs, strict=True)])
     return ""
 
 
 async def _load_images(page: ListPage, sources: Sources) -> str:
-    found = await ask_nodes(sources.client)
+    inventory = await ask_nodes(sources.client)
     services = sources.cluster.shown.services.items()
-    wanted = {key: (it.record.spec.pinned_image.reference,) for key, it in services}
-    if found.nodes or page.is_loading:  # else it keeps what it has
-        page.show(image_entries(images_by_name(found.nodes, wanted)))
-    return "; ".join(found.missing)
+    wanted = {key: (service.record.spec.pinned_image.reference,) for key, service in services}
+    if inventory.nodes or page.is_loading:  # else it keeps what it has
+        page.show(image_entries(images_by_name(inventory.nodes, wanted)))
+    return "; ".join(inventory.missing)
 
 
 async def _follow_volumes(page: ListPage, client: Client, changed: Callable[[], None]) -> None:
@@ -201,12 +201,12 @@ async def _follow_volumes(page: ListPage, client: Client, changed: Callable[[], 
         if not found.nodes and not page.is_loading:
             return  # it keeps what it has
         placed = []
-        for each in volumes_of(found.nodes, page.place.project):
-            key, size = (each.node, each.volume.name), each.volume.size_bytes
+        for listed in volumes_of(found.nodes, page.place.project):
+            key, size = (listed.node, listed.volume.name), listed.volume.size_bytes
             if size is not None:
                 sizes[key] = size
-            volume = replace(each.volume, size_bytes=sizes.get(key))
-            placed.append(replace(each, volume=volume))
+            volume = replace(listed.volume, size_bytes=sizes.get(key))
+            placed.append(replace(listed, volume=volume))
         page.show(volume_entries(placed))
         changed()
 
@@ -214,12 +214,12 @@ async def _follow_volumes(page: ListPage, client: Client, changed: Callable[[], 
         nonlocal is_sized
         if page.is_loading:
             show(await ask_nodes(client))
-        found = await ask_nodes(client, with_sizes=not is_sized)
+        inventory = await ask_nodes(client, with_sizes=not is_sized)
         is_sized = True
-        show(found)
-        return "; ".join(found.missing)
+        show(inventory)
+        return "; ".join(inventory.missing)
 
-    await _repeat(load, page, changed, STORED_S)
+    await _poll(load, page, changed, STORED_S)
 
 
 async def _load_graphs(page: GraphPage, sources: Sources) -> str:
@@ -227,18 +227,22 @@ async def _load_graphs(page: GraphPage, sources: Sources) -> str:
 
     Those that run it now come first; of a large cluster not all of the others are asked.
     """
-    place, turns = page.place, asyncio.Semaphore(AT_ONCE)
+    place, semaphore = page.place, asyncio.Semaphore(AT_ONCE)
     query = UsageQuery(place.project, place.service)
-    here = {it.node_name for it in sources.cluster.shown.tasks.values() if is_of(it, place)}
-    others = sorted({it.record.name for it in sources.cluster.shown.nodes.values()} - here)
-    names = [place.node] if place.node else [*sorted(here - {""}), *others[:NODES_MAX]]
-    found: dict[str, UsageHistory] = {}
+    current_nodes = {
+        task.node_name for task in sources.cluster.shown.tasks.values() if is_of(task, place)
+    }
+    others = sorted(
+        {node.record.name for node in sources.cluster.shown.nodes.values()} - current_nodes
+    )
+    names = [place.node] if place.node else [*sorted(current_nodes - {""}), *others[:NODES_MAX]]
+    histories: dict[str, UsageHistory] = {}
     missing: list[str] = []
 
     async def ask(name: str) -> None:
-        async with turns:
+        async with semaphore:
             try:
-                found[name] = (await sources.client.get_usage_history(name, query)).history
+                histories[name] = (await sources.client.get_usage_history(name, query)).history
             except Unimplemented:
                 missing.append(f"{name} runs an older version")
             except (Unavailable, DeadlineExceeded):
@@ -247,24 +251,24 @@ async def _load_graphs(page: GraphPage, sources: Sources) -> str:
                 missing.append(error.message)
 
     await asyncio.gather(*map(ask, names))
-    page.learn(found)
+    page.learn(histories)
     return f"incomplete: {'; '.join(sorted(missing))}" if missing else ""
 
 
 async def _load_routes(page: ListPage, sources: Sources) -> str:
     reply, project = await sources.client.get_ingress(), page.place.project
-    own = tuple(each for each in reply.routes if project in ("", each.service.project))
-    table = IngressView(replace(reply, routes=own), sources.clock.unix_s()).table()
+    routes = tuple(route for route in reply.routes if project in ("", route.service.project))
+    table = IngressView(replace(reply, routes=routes), sources.clock.unix_s()).table()
     page.show_table(table, keys=[row[0] for row in table.rows])
     return "" if reply.is_enabled else "there are no proxies: `dray ingress enable`"
 
 
-async def _load_contents(page: ListPage, sources: Sources) -> str:
+async def _load_secrets(page: ListPage, sources: Sources) -> str:
     """List the secrets and configs of a project, or of all."""
-    turns = asyncio.Semaphore(AT_ONCE)
+    semaphore = asyncio.Semaphore(AT_ONCE)
 
     async def spec_of(name: str) -> ProjectSpec | None:
-        async with turns:
+        async with semaphore:
             try:
                 return (await sources.client.get_project(name, with_environment=False)).spec
             except NotFound:  # it was removed meanwhile
@@ -273,18 +277,18 @@ async def _load_contents(page: ListPage, sources: Sources) -> str:
     project = page.place.project
     names = [project] if project else sorted(sources.cluster.shown.projects)
     specs = await asyncio.gather(*map(spec_of, names))
-    table = contents_table([each for each in specs if each is not None])
+    table = contents_table([spec for spec in specs if spec is not None])
     page.show_table(table, keys=[" ".join(row[:2]) for row in table.rows])
     return ""
 
 
-_SOURCES: Final = {
+_LOADERS: Final = {
     Kind.JOBS: (_load_jobs, JOBS_S),
     Kind.IMAGES: (_load_images, STORED_S),
     Kind.ROUTES: (_load_routes, ROUTES_S),
-    Kind.SECRETS: (_load_contents, STORED_S),
+    Kind.SECRETS: (_load_secrets, STORED_S),
 }
-"""What loads a page, and how often."""
+"""The loader and the refresh interval for each page kind."""
 
 
 def _is_about(event: Event, place: Place) -> bool:
@@ -304,7 +308,7 @@ async def _read_logs(page: TextPage, client: Client, changed: Callable[[], None]
         place.services,
         place.slots,
         tail=None if page.since else LINES_FIRST,
-        since_unix_s=_moment(page.since),
+        since_unix_s=_parse_since(page.since),
         follow=True,
     )
     decoder = LineDecoder()
@@ -316,12 +320,12 @@ async def _read_logs(page: TextPage, client: Client, changed: Callable[[], None]
             slot = line.slot
             head = f"{slot.service}.{slot.slot}" if slot else line.task_id[:8]
             texts.append(Text(body, head, instant(line.unix_ns / 1e9)[11:-1]))
-        texts += [Text(each.message, tone=Tone.DIM) for each in reply.notices]
+        texts += [Text(notice.message, tone=Tone.DIM) for notice in reply.notices]
         page.add(texts)
         changed()
 
 
-def _moment(since: str) -> float | None:
+def _parse_since(since: str) -> float | None:
     """Return the time that was typed; None: nothing was.
 
     Raises:

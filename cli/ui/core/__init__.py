@@ -1,1 +1,1 @@
-"""What the screen shows and what keys do: values in, lines and effects out."""
+"""Holds the TUI's state, layout and key handling as pure code: input in, lines and effects out."""

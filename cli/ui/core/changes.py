@@ -1,7 +1,7 @@
-"""What can be changed from the screen, and the words in which it asks first.
+"""Defines the changes that the TUI can make, and the confirmation prompt for each.
 
-The words are made of what the cluster says that it would do (`dry_run`): whoever may not do it is
-told so instead of being asked.
+A prompt is built from the cluster's dry run, so a user who lacks permission gets the error instead
+of a prompt.
 """
 
 from __future__ import annotations
@@ -162,24 +162,24 @@ class Question:
 
 
 def action_lines(actions: Sequence[PlannedAction]) -> list[str]:
-    """Return what the leader would do at once, a line a task."""
+    """Return a line for each task action that the leader would take immediately."""
     lines = []
-    for each in actions[:ACTIONS_SHOWN_MAX]:
-        slot = f"{each.slot.project}/{each.slot.service}.{each.slot.slot}"
-        match each.kind.name:
+    for action in actions[:ACTIONS_SHOWN_MAX]:
+        slot = f"{action.slot.project}/{action.slot.service}.{action.slot.slot}"
+        match action.kind.name:
             case "CREATE":
-                where = f"starts on {each.to_node}" if each.to_node else "waits for a node"
+                where = f"starts on {action.to_node}" if action.to_node else "waits for a node"
             case "MOVE":
-                where = f"moves from {each.from_node} to {each.to_node or 'another node'}"
+                where = f"moves from {action.from_node} to {action.to_node or 'another node'}"
             case _:
-                where = f"stops on {each.from_node}"
+                where = f"stops on {action.from_node}"
         lines.append(f"{slot} {where}")
     if len(actions) > ACTIONS_SHOWN_MAX:
         lines.append(f"and {len(actions) - ACTIONS_SHOWN_MAX} more")
     return lines
 
 
-def _named(names: Sequence[str], noun: str) -> str:
+def _names_or_count(names: Sequence[str], noun: str) -> str:
     """Return names for a title, or how many there are: a long title would lose its end."""
     return ", ".join(names) if len(names) <= NAMED_MAX else counted(len(names), noun)
 
@@ -189,12 +189,16 @@ def scale_question(
 ) -> Question:
     """Return the question before services are scaled; `services` are all that are known, by key."""
     keys = [service_key(change.project, name) for name in change.services]
-    names = _named(keys, "service")
+    names = _names_or_count(keys, "service")
     replicas = counted(change.replicas, "replica")
     present = {services[key].record.spec.mode.replicas for key in keys if key in services}
     before = f"from {present.pop()} " if len(present) == 1 else ""
-    own = [each for each in actions if service_key(each.slot.project, each.slot.service) in keys]
-    lines = action_lines(own) or ["No task starts or stops."]
+    relevant = [
+        action
+        for action in actions
+        if service_key(action.slot.project, action.slot.service) in keys
+    ]
+    lines = action_lines(relevant) or ["No task starts or stops."]
     return Question(
         change, f"Scale {names} {before}to {replicas}", tuple(lines), f"{names}: {replicas}"
     )
@@ -202,7 +206,7 @@ def scale_question(
 
 def restart_question(change: Restart, services: Mapping[str, Service]) -> Question:
     """Return the question before tasks are replaced; `services` are all that are known, by key."""
-    names = [service_key(each.project, each.service) for each in change.services]
+    names = [service_key(service.project, service.service) for service in change.services]
     lines = []
     for name in names[:ACTIONS_SHOWN_MAX]:
         if (service := services.get(name)) is None:
@@ -225,7 +229,7 @@ def revert_question(
     lines = ["What changes:"]
     if found is not None:
         lines += [line.strip() for line in change_lines(change.service.project, [found])[1:]]
-        if any(each.replaces_tasks for each in found.changes):
+        if any(change.replaces_tasks for change in found.changes):
             lines.append("Its tasks are replaced.")
     if len(lines) == 1:
         lines = ["It has this content already."]
@@ -240,7 +244,9 @@ def start_question(change: Start) -> Question:
         f"{service}: {counted(number, 'replica')}"
         for service, number in zip(change.services, change.replicas, strict=True)
     ]
-    names = _named([service_key(change.project, name) for name in change.services], "service")
+    names = _names_or_count(
+        [service_key(change.project, name) for name in change.services], "service"
+    )
     return Question(change, f"Start {names}", tuple(counts[:ACTIONS_SHOWN_MAX]), f"{names} starts")
 
 
@@ -254,28 +260,32 @@ def run_question(change: RunJob) -> Question:
 
 def remove_question(change: Remove, services: Mapping[str, Service]) -> Question:
     """Return the question before services go; `services` are all that are known, by key."""
-    own = [
+    removed = [
         each
         for each in services.values()
         if each.record.project == change.project
         and (not change.services or each.record.spec.name in change.services)
     ]
-    tasks = counted(sum(slot.count for each in own for slot in each.slots), "task")
-    lines = [f"{counted(len(own), 'service')} with {tasks} {'go' if len(own) != 1 else 'goes'}."]
+    tasks = counted(sum(slot.count for each in removed for slot in each.slots), "task")
+    lines = [
+        f"{counted(len(removed), 'service')} with {tasks} {'go' if len(removed) != 1 else 'goes'}."
+    ]
     lines.append("Volumes stay, with their data. The Compose file brings all of it back.")
-    names = _named([service_key(change.project, name) for name in change.services], "service")
+    names = _names_or_count(
+        [service_key(change.project, name) for name in change.services], "service"
+    )
     what = names or f"project {change.project}"
     return Question(change, f"Remove {what}", tuple(lines), f"{what} is being removed")
 
 
 def images_question(change: RemoveImages) -> Question:
     """Return the question before images are removed; `change` says which, node by node."""
-    lines = [line.rstrip() for each in change.prunes for line in prune_lines(each)]
+    lines = [line.rstrip() for prune in change.prunes for line in prune_lines(prune)]
     if len(lines) > ACTIONS_SHOWN_MAX:
         lines = [*lines[: ACTIONS_SHOWN_MAX - 1], f"and {len(lines) - ACTIONS_SHOWN_MAX + 1} more"]
-    size = sum(each.bytes_min for each in change.prunes)
+    size = sum(prune.bytes_min for prune in change.prunes)
     freed = f": at least {bytes_text(size)}" if size else ""
-    names = {name for each in change.prunes for name in each.names}
+    names = {name for prune in change.prunes for name in prune.names}
     count = counted(len(names), "image") if names else "build caches"
     where = counted(len(change.prunes), "node")
     title = f"Remove {count} from {where}{freed}"
@@ -285,18 +295,18 @@ def images_question(change: RemoveImages) -> Question:
 def volumes_question(change: RemoveVolumes) -> Question:
     """Return the question before volumes are removed."""
     lines = []
-    for each in change.volumes[:ACTIONS_SHOWN_MAX]:
-        size = each.volume.size_bytes
-        known = f", {bytes_text(size)}" if size is not None else ""
-        lines.append(f"{shown_name(each.volume)} on {each.node}{known}")
+    for volume in change.volumes[:ACTIONS_SHOWN_MAX]:
+        size = volume.volume.size_bytes
+        size_text = f", {bytes_text(size)}" if size is not None else ""
+        lines.append(f"{shown_name(volume.volume)} on {volume.node}{size_text}")
     if len(change.volumes) > ACTIONS_SHOWN_MAX:
         lines.append(f"and {len(change.volumes) - ACTIONS_SHOWN_MAX} more")
     lines.append("All their data is lost.")
-    names = _named([shown_name(each.volume) for each in change.volumes], "volume")
+    names = _names_or_count([shown_name(volume.volume) for volume in change.volumes], "volume")
     return Question(change, f"Remove {names}", tuple(lines), f"Removed {names}")
 
 
-_MEANINGS = {
+_AVAILABILITY_TEXTS = {
     Availability.DRAIN: ("Drain", "gets no new tasks, and its tasks move away"),
     Availability.PAUSE: ("Pause", "gets no new tasks; its tasks stay"),
     Availability.ACTIVE: ("Activate", "gets new tasks again"),
@@ -313,12 +323,12 @@ def node_question(
         actions: What the leader would do.
         stays: Of a drain: which tasks could not move, a sentence a node.
     """
-    verb, meaning = _MEANINGS[change.wanted]
-    names = _named(change.nodes, "node")
+    verb, meaning = _AVAILABILITY_TEXTS[change.wanted]
+    names = _names_or_count(change.nodes, "node")
     lines = [f"{name} {meaning}." for name in change.nodes[:ACTIONS_SHOWN_MAX]]
     if len(change.nodes) > ACTIONS_SHOWN_MAX:
         lines.append(f"and {len(change.nodes) - ACTIONS_SHOWN_MAX} more")
-    placed = [each for each in actions if each.from_node or each.to_node]
+    placed = [action for action in actions if action.from_node or action.to_node]
     lines += [*action_lines(placed), *stays]  # others have waited for a node before
     done = f"{names}: {word(change.wanted)}"
     return Question(change, f"{verb} {names}", tuple(lines), done)

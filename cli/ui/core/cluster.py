@@ -1,7 +1,7 @@
-"""What the cluster tells of itself, folded into the objects that are shown.
+"""Maintains the TUI's copy of the cluster state from a watch stream.
 
-A new leader tells everything again. Until it has told all, and while nobody leads, what was known
-before stays on the screen: unknown is not gone.
+A new leader resends everything. Until that snapshot is complete, and while there is no leader, the
+last known state stays on screen: unknown does not mean gone.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Cluster", "Objects"]
 
-KEPT_S: Final = 60.0  # for so long states that nobody can tell any more are still shown
+KEPT_S: Final = 60.0  # how long stale states are shown without a leader
 SILENT_S: Final = 0.5  # a connection that is back sooner is not mentioned
 _V = TypeVar("_V")
 
@@ -25,21 +25,21 @@ class Objects:
     """Projects, services, tasks and nodes by their keys."""
 
     def __init__(self) -> None:
-        """Have none."""
+        """Start empty."""
         self.projects: dict[str, Project] = {}
         self.services: dict[str, Service] = {}
         self.tasks: dict[str, Task] = {}
         self.nodes: dict[str, Node] = {}
 
     def copy(self) -> Self:
-        """Return the same objects, to go on with."""
+        """Return a shallow copy."""
         other = type(self)()
         for name, objects in vars(self).items():
             setattr(other, name, dict(objects))
         return other
 
     def take(self, changes: Iterable[ObjectChange]) -> None:
-        """Take changes in their order."""
+        """Apply changes in order."""
         for change in changes:
             gone = change.is_deleted
             if (task := change.task) is not None:
@@ -61,63 +61,63 @@ def _put(known: dict[str, _V], key: str, value: _V, is_deleted: bool) -> None:
 
 
 class Cluster:
-    """The cluster as it is shown.
+    """The cluster state that the TUI displays.
 
     Attributes:
-        shown: Its objects.
-        version: Grows when they change.
-        is_known: Whether all has been told once.
+        shown: The displayed objects.
+        version: Increases whenever they change.
+        is_known: Whether a complete snapshot has been received.
     """
 
     def __init__(self) -> None:
-        """Know nothing yet."""
+        """Start without any state."""
         self.shown = Objects()
         self.version = 0
         self.is_known = False
-        self._next: Objects | None = None  # what is told, until it takes the place of `shown`
-        self._is_next_whole = False
+        self._pending: Objects | None = None  # the incoming snapshot, until it replaces `shown`
+        self._is_pending_complete = False
         self._is_observed = False
-        self._since_s = 0.0  # when the states that are shown were last known to be true
-        self._lost, self._lost_s = "", 0.0
+        self._last_current_s = 0.0  # when the shown state was last known to be current
+        self._lost, self._disconnected_at_s = "", 0.0
 
     def take(self, reply: WatchResponse, now_s: float) -> None:
-        """Take a reply of a watch; `now_s` is the wall clock."""
+        """Apply a watch response; `now_s` is the wall clock."""
         is_observed = reply.header.is_observed
         if reply.header.cluster_id is not None:
             self._lost = ""
-        if reply.is_reset or (self._next is None and not self.is_known):
-            self._next, self._is_next_whole = Objects(), False
-        elif self._next is None and self._is_observed and not is_observed:
-            self._next, self._is_next_whole = self.shown.copy(), True
-        told = self.shown if self._next is None else self._next
-        told.take(reply.changes)
-        self._is_next_whole |= reply.is_complete
-        if self._next is None:
+        if reply.is_reset or (self._pending is None and not self.is_known):
+            self._pending, self._is_pending_complete = Objects(), False
+        elif self._pending is None and self._is_observed and not is_observed:
+            self._pending, self._is_pending_complete = self.shown.copy(), True
+        target = self.shown if self._pending is None else self._pending
+        target.take(reply.changes)
+        self._is_pending_complete |= reply.is_complete
+        if self._pending is None:
             self.version += bool(reply.changes)
-        elif self._is_next_whole and self._may_replace(is_observed, now_s):
-            self.shown, self._next = self._next, None
+        elif self._is_pending_complete and self._may_replace(is_observed, now_s):
+            self.shown, self._pending = self._pending, None
             self._is_observed, self.is_known = is_observed, True
             self.version += 1
-        if self._next is None and is_observed:
-            self._is_observed, self._since_s = True, now_s
+        if self._pending is None and is_observed:
+            self._is_observed, self._last_current_s = True, now_s
 
     def _may_replace(self, is_observed: bool, now_s: float) -> bool:
-        return is_observed or not self._is_observed or now_s - self._since_s > KEPT_S
+        return is_observed or not self._is_observed or now_s - self._last_current_s > KEPT_S
 
     def lose(self, why: str, now_s: float) -> None:
         """Note that the connection broke; the next reply says that it is back."""
-        self._lost_s = self._lost_s if self._lost else now_s
+        self._disconnected_at_s = self._disconnected_at_s if self._lost else now_s
         self._lost = why
 
     def trouble(self, now_s: float) -> str:
         """Return why what is shown may be out of date; empty: it is not."""
         if not self.is_known:
             return self._lost
-        old_s = max(0.0, now_s - self._since_s)
-        since = f"this is the state of {old_s:.0f} s ago" if self._since_s else ""
-        if self._lost and now_s - self._lost_s > SILENT_S:
+        old_s = max(0.0, now_s - self._last_current_s)
+        since = f"this is the state of {old_s:.0f} s ago" if self._last_current_s else ""
+        if self._lost and now_s - self._disconnected_at_s > SILENT_S:
             return f"No connection; {since or 'no states are known'}. Trying again: {self._lost}"
-        if self._next is not None and self._is_next_whole:
+        if self._pending is not None and self._is_pending_complete:
             return f"No scheduler leads at the moment; {since}"
         if not self._is_observed:
             return "No scheduler leads, so the states of nodes and tasks are unknown"

@@ -27,22 +27,28 @@ __all__ = [
 ]
 
 _DRAIN, _PAUSE, _ACTIVE = Availability.DRAIN, Availability.PAUSE, Availability.ACTIVE
-_LISTS: Final = frozenset(Kind) - TEXTS - {Kind.GRAPHS}
-_TASKS: Final = frozenset({Kind.TASKS, Kind.USE})
-_SERVICES: Final = _TASKS | {Kind.SERVICES, Kind.JOBS}
-_ABOUT_SERVICE: Final = _SERVICES | {Kind.EXPLAIN, Kind.LOGS, Kind.HISTORY, Kind.DIFF}
-_OBJECTS: Final = _SERVICES | {Kind.PROJECTS, Kind.NODES, Kind.EVENTS}
-_EXPLAINED: Final = _ABOUT_SERVICE - {Kind.EXPLAIN}
-_REVISED: Final = _ABOUT_SERVICE - {Kind.HISTORY, Kind.DIFF}
-_SCALED: Final = _SERVICES - {Kind.JOBS}
-_LOGGED: Final = _ABOUT_SERVICE - {Kind.LOGS} | {Kind.PROJECTS}
-_NODES: Final = frozenset({Kind.NODES})
-_LOGS: Final = frozenset({Kind.LOGS})
-_STORED: Final = frozenset({Kind.IMAGES, Kind.VOLUMES})
-_VOLUMES: Final = frozenset({Kind.VOLUMES})
-_MARKED: Final = _OBJECTS - {Kind.EVENTS} | _STORED
-_REMOVED: Final = frozenset({Kind.PROJECTS, Kind.SERVICES}) | _STORED
-_OPENED: Final = _OBJECTS | {Kind.HISTORY, Kind.VALUES, Kind.IMAGES, Kind.VOLUMES, Kind.ROUTES}
+_LIST_PAGES: Final = frozenset(Kind) - TEXTS - {Kind.GRAPHS}
+_TASK_PAGES: Final = frozenset({Kind.TASKS, Kind.USE})
+_SERVICE_PAGES: Final = _TASK_PAGES | {Kind.SERVICES, Kind.JOBS}
+_SERVICE_CONTEXT_PAGES: Final = _SERVICE_PAGES | {Kind.EXPLAIN, Kind.LOGS, Kind.HISTORY, Kind.DIFF}
+_OBJECT_PAGES: Final = _SERVICE_PAGES | {Kind.PROJECTS, Kind.NODES, Kind.EVENTS}
+_EXPLAIN_FROM: Final = _SERVICE_CONTEXT_PAGES - {Kind.EXPLAIN}
+_HISTORY_FROM: Final = _SERVICE_CONTEXT_PAGES - {Kind.HISTORY, Kind.DIFF}
+_SCALE_FROM: Final = _SERVICE_PAGES - {Kind.JOBS}
+_LOGS_FROM: Final = _SERVICE_CONTEXT_PAGES - {Kind.LOGS} | {Kind.PROJECTS}
+_NODE_PAGES: Final = frozenset({Kind.NODES})
+_LOG_PAGES: Final = frozenset({Kind.LOGS})
+_STORAGE_PAGES: Final = frozenset({Kind.IMAGES, Kind.VOLUMES})
+_VOLUME_PAGES: Final = frozenset({Kind.VOLUMES})
+_MARKABLE_PAGES: Final = _OBJECT_PAGES - {Kind.EVENTS} | _STORAGE_PAGES
+_REMOVE_FROM: Final = frozenset({Kind.PROJECTS, Kind.SERVICES}) | _STORAGE_PAGES
+_OPEN_FROM: Final = _OBJECT_PAGES | {
+    Kind.HISTORY,
+    Kind.VALUES,
+    Kind.IMAGES,
+    Kind.VOLUMES,
+    Kind.ROUTES,
+}
 FAR: Final = 1_000_000_000  # rows
 OTHER_NAMES: Final = {
     **dict.fromkeys(("po", "pods", "containers"), "tasks"),
@@ -54,7 +60,7 @@ OTHER_NAMES: Final = {
     **dict.fromkeys(("cj", "cronjobs"), "jobs"),
     **dict.fromkeys(("pulses", "top"), "use"),
 }
-"""What the pages are called elsewhere."""
+"""The pages' names in other tools, such as kubectl and k9s."""
 _KEY_NAMES: Final = {
     "enter": "Enter",
     "escape": "Esc",
@@ -67,24 +73,24 @@ _KEY_NAMES: Final = {
 }
 
 
-def _nothing(_session: Session) -> str:
+def _no_default(_session: Session) -> str:
     return ""
 
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """Something that a key does, or its name after a colon.
+    """A TUI command, run by a key or by its name after a colon.
 
     Attributes:
         name: Its name.
-        keys: Its keys, as `Session.press` takes them, with spaces between.
-        text: What it does, for the help.
-        act: Does it; also takes what was typed for it.
-        kinds: The pages that have it.
-        hint: What stands beside its key at the foot; empty: nothing does.
-        asks: What has to be typed for it; empty: nothing.
-        begins: What is typed already.
-        is_live: It is carried out with every letter.
+        keys: Its space-separated keys, as `Session.press` takes them.
+        text: Its description in the help.
+        act: The handler, which also gets the typed argument.
+        kinds: The pages on which it is available.
+        hint: Its label in the footer; empty to omit it there.
+        asks: The prompt for its argument; empty if it takes none.
+        begins: Returns the prompt's default text.
+        is_live: It runs after every typed character.
     """
 
     name: str
@@ -94,7 +100,7 @@ class Command:
     kinds: frozenset[Kind] = frozenset(Kind)
     hint: str = ""
     asks: str = ""
-    begins: Callable[[Session], str] = _nothing
+    begins: Callable[[Session], str] = _no_default
     is_live: bool = False
 
 
@@ -104,13 +110,13 @@ def works_on(command: Command, kind: Kind) -> bool:
 
 
 def found_by_name(name: str) -> list[Command]:
-    """Return the commands whose names begin so; the one that is called so comes first."""
+    """Return the commands whose names start with a prefix; an exact match comes first."""
     name = OTHER_NAMES.get(name, name)
-    found = [each for each in COMMANDS if each.name.startswith(name)]
-    return sorted(found, key=lambda each: each.name != name)
+    matches = [command for command in COMMANDS if command.name.startswith(name)]
+    return sorted(matches, key=lambda command: command.name != name)
 
 
-def _help(session: Session, _: str) -> None:
+def _show_help(session: Session, _: str) -> None:
     if session.page.place.kind is Kind.HELP:
         return
     session.go(Place(Kind.HELP))
@@ -122,7 +128,7 @@ def _help(session: Session, _: str) -> None:
 GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
     "Look": (
         Command(
-            "open", "enter right", "open what is selected", look.open_selected, _OPENED, "open"
+            "open", "enter right", "open what is selected", look.open_selected, _OPEN_FROM, "open"
         ),
         Command("back", "escape left", "clear marks and filter, then go back", look.back),
         Command(
@@ -130,22 +136,34 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "/",
             "show what contains these words; !word: what does not",
             look.narrow,
-            _LISTS | TEXTS,
+            _LIST_PAGES | TEXTS,
             hint="filter",
             asks="filter",
             begins=look.wanted,
             is_live=True,
         ),
         Command(
-            "logs", "l", "read the logs of the selected items", look.to(Kind.LOGS), _LOGGED, "logs"
+            "logs",
+            "l",
+            "read the logs of the selected items",
+            look.to(Kind.LOGS),
+            _LOGS_FROM,
+            "logs",
         ),
-        Command("shell", "s", "open a shell in the container", look.shell, _ABOUT_SERVICE, "shell"),
+        Command(
+            "shell",
+            "s",
+            "open a shell in the container",
+            look.shell,
+            _SERVICE_CONTEXT_PAGES,
+            "shell",
+        ),
         Command(
             "explain",
             "e",
             "explain why a service does not run as it should",
             look.to(Kind.EXPLAIN),
-            _EXPLAINED,
+            _EXPLAIN_FROM,
             "explain",
         ),
         Command(
@@ -153,18 +171,22 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "u",
             "show graphs of the last hour",
             look.to(Kind.GRAPHS),
-            _ABOUT_SERVICE | {Kind.PROJECTS, Kind.NODES},
+            _SERVICE_CONTEXT_PAGES | {Kind.PROJECTS, Kind.NODES},
         ),
         Command(
             "history",
             "h",
             "list the revisions of a service",
             look.to(Kind.HISTORY),
-            _REVISED,
+            _HISTORY_FROM,
             "history",
         ),
         Command(
-            "its-events", "v", "list the events of what is selected", look.to(Kind.EVENTS), _MARKED
+            "its-events",
+            "v",
+            "list the events of what is selected",
+            look.to(Kind.EVENTS),
+            _MARKABLE_PAGES,
         ),
         Command(
             "secrets",
@@ -173,7 +195,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             look.contents,
         ),
         Command("copy", "c d", "list all values, and copy one; of a text: all of it", look.copy),
-        Command("help", "?", "show this page", _help),
+        Command("help", "?", "show this page", _show_help),
         Command("command", ":", "type a command's name; Tab completes it", look.typed, asks=":"),
         Command("quit", "q ctrl+c", "quit", look.leave),
     ),
@@ -191,7 +213,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "S",
             "change the number of replicas",
             change.scale,
-            _SCALED,
+            _SCALE_FROM,
             "scale",
             asks="replicas",
             begins=change.replicas,
@@ -201,7 +223,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "R",
             "replace the tasks of services by new ones",
             change.restart,
-            _SERVICES | {Kind.PROJECTS},
+            _SERVICE_PAGES | {Kind.PROJECTS},
             "restart",
         ),
         Command(
@@ -212,15 +234,15 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             frozenset({Kind.HISTORY, Kind.DIFF}),
             "revert to the selected revision",
         ),
-        Command("stop", "T", "stop the containers, and keep the service", change.stop, _SCALED),
-        Command("start", "U", "start again what was stopped", change.start, _SCALED),
+        Command("stop", "T", "stop the containers, and keep the service", change.stop, _SCALE_FROM),
+        Command("start", "U", "start again what was stopped", change.start, _SCALE_FROM),
         Command("run-now", "T", "run a job now", change.run_now, frozenset({Kind.JOBS}), "run now"),
         Command(
             "remove",
             "X delete ctrl+d",
             "remove a project, services, images or volumes",
             change.remove,
-            _REMOVED,
+            _REMOVE_FROM,
             "remove",
         ),
         Command(
@@ -236,7 +258,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "D",
             "drain nodes: move all their tasks away",
             change.availability(_DRAIN),
-            _NODES,
+            _NODE_PAGES,
             "drain",
         ),
         Command(
@@ -244,7 +266,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "P",
             "pause nodes: give them no new tasks",
             change.availability(_PAUSE),
-            _NODES,
+            _NODE_PAGES,
             "pause",
         ),
         Command(
@@ -252,7 +274,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "A",
             "activate nodes: give them tasks again",
             change.availability(_ACTIVE),
-            _NODES,
+            _NODE_PAGES,
             "activate",
         ),
     ),
@@ -262,7 +284,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "M",
             "move a volume to another node",
             change.move_volume,
-            _VOLUMES,
+            _VOLUME_PAGES,
             "move",
             "to node",
         ),
@@ -271,7 +293,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "B",
             "save a volume to a file",
             change.backup_volume,
-            _VOLUMES,
+            _VOLUME_PAGES,
             "backup",
             "file",
             change.volume_file,
@@ -281,7 +303,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "",
             "replace a volume's data by a backup",
             change.restore_volume,
-            _VOLUMES,
+            _VOLUME_PAGES,
             asks="file",
             begins=change.volume_file,
         ),
@@ -290,7 +312,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "F",
             "copy files out of a volume, or into it",
             change.copy_files,
-            _VOLUMES,
+            _VOLUME_PAGES,
             "copy files",
             "from, to",
             change.volume_copy,
@@ -300,40 +322,54 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "L",
             "set a label of a node, or remove it: zone=a, zone-",
             change.label,
-            _NODES,
+            _NODE_PAGES,
             asks="label",
         ),
         Command("dray", "!", "run any command: ps, exec shop/web env", change.dray, asks="dray"),
     ),
     "Lists": (
         Command(
-            "mark", "space", "mark it; commands apply to all that is marked", look.mark, _MARKED
+            "mark",
+            "space",
+            "mark it; commands apply to all that is marked",
+            look.mark,
+            _MARKABLE_PAGES,
         ),
-        Command("mark-all", "a ctrl+a", "mark all that is listed, or none", look.mark_all, _MARKED),
+        Command(
+            "mark-all",
+            "a ctrl+a",
+            "mark all that is listed, or none",
+            look.mark_all,
+            _MARKABLE_PAGES,
+        ),
         Command(
             "sort",
             "",
             "sort by a column; again: in reverse",
             look.sort,
-            _LISTS,
+            _LIST_PAGES,
             asks="column",
         ),
-        Command("sort-left", "<", "sort by the column to the left", look.sort_beside(-1), _LISTS),
-        Command("sort-right", ">", "sort by the column to the right", look.sort_beside(1), _LISTS),
-        Command("reverse", "o", "reverse the order", look.sort_beside(0), _LISTS),
+        Command(
+            "sort-left", "<", "sort by the column to the left", look.sort_beside(-1), _LIST_PAGES
+        ),
+        Command(
+            "sort-right", ">", "sort by the column to the right", look.sort_beside(1), _LIST_PAGES
+        ),
+        Command("reverse", "o", "reverse the order", look.sort_beside(0), _LIST_PAGES),
     ),
     "Logs and other texts": (
         Command("find", "f", "search for a text", look.find, TEXTS, "find", "find", look.searched),
         Command("next", "n", "go to the next match", look.find_next(1), TEXTS),
         Command("previous", "N", "go to the previous match", look.find_next(-1), TEXTS),
         Command("wrap", "w", "wrap long lines, or cut them", look.fold, TEXTS, "wrap"),
-        Command("times", "t", "show the time of each line", look.times, _LOGS, "times"),
+        Command("times", "t", "show the time of each line", look.times, _LOG_PAGES, "times"),
         Command(
             "since",
             "i",
             "start at another time: 10m, 2026-01-31T15:04",
             look.since,
-            _LOGS,
+            _LOG_PAGES,
             "since",
             "since",
         ),
@@ -376,9 +412,9 @@ def help_texts() -> list[Text]:
             if texts
             else [Text(title, tone=Tone.HEADING)]
         )
-        for each in commands:
-            keys = " ".join(key_name(key) for key in each.keys.split()[:2])
-            texts.append(Text(f"  {keys:<14} {each.name:<12} {each.text}"))
+        for command in commands:
+            keys = " ".join(key_name(key) for key in command.keys.split()[:2])
+            texts.append(Text(f"  {keys:<14} {command.name:<12} {command.text}"))
     texts += [
         Text(""),
         Text("Click to select, twice to open, on a heading to sort;"),

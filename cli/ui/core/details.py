@@ -1,4 +1,4 @@
-"""What is said of the selected entry: how it is, why, and what it uses."""
+"""Builds the TUI's details pane for the selected row: state, reasons and resource usage."""
 
 from __future__ import annotations
 
@@ -38,8 +38,8 @@ if TYPE_CHECKING:
 __all__ = ["details", "title_of", "values_of"]
 
 GRAPH_MAX = 60  # columns: five minutes
-_LABEL = 8  # columns
-_NOW = 10
+_LABEL_WIDTH = 8
+_VALUE_WIDTH = 10
 
 
 def title_of(entry: Entry, kind: Kind) -> str:
@@ -78,55 +78,55 @@ def details(
     value: Any = entry.value
     match kind:
         case Kind.TASKS | Kind.USE:
-            said = _task(value, now_s)
+            texts = _describe_task(value, now_s)
         case Kind.SERVICES:
-            said = _service(value, now_s)
+            texts = _describe_service(value, now_s)
         case Kind.JOBS:
-            said = [(line, Tone.PLAIN) for line in job_lines(value)]
+            texts = [(line, Tone.PLAIN) for line in job_lines(value)]
         case Kind.PROJECTS:
-            said = _project(value, objects)
+            texts = _describe_project(value, objects)
         case Kind.NODES:
-            said = _node(value, now_s)
+            texts = _describe_node(value, now_s)
         case Kind.EVENTS:
-            said = _event(value)
+            texts = _describe_event(value)
         case Kind.IMAGES:
-            said = _image(value, now_s)
+            texts = _describe_image(value, now_s)
         case Kind.VOLUMES:
-            said = _volume(value, now_s)
+            texts = _describe_volume(value, now_s)
         case Kind.ROUTES:
             named = list(zip(titles, value, strict=True))[1:]
-            said = [
+            texts = [
                 (f"{title.lower()} {text}" if text else "", Tone.PLAIN) for title, text in named
             ]
         case _:
             _, before, after, tasks = value  # of a diff
-            said = [(f"before: {before or '(not set)'}", Tone.PLAIN)]
-            said += [(f"after: {after or '(not set)'}", Tone.PLAIN), (f"tasks {tasks}", Tone.DIM)]
+            texts = [(f"before: {before or '(not set)'}", Tone.PLAIN)]
+            texts += [(f"after: {after or '(not set)'}", Tone.PLAIN), (f"tasks {tasks}", Tone.DIM)]
     lines = [
-        Line((Span(part, tone),)) for text, tone in said if text for part in wrapped(text, width)
+        Line((Span(part, tone),)) for text, tone in texts if text for part in wrapped(text, width)
     ]
     if entry.use is not None:
-        lines[1:1] = _graphs(entry, history, width)
+        lines[1:1] = _usage_graphs(entry, history, width)
     return lines
 
 
-def _graphs(entry: Entry, history: UseSamples, width: int) -> list[Line]:
-    """Return what the entry used lately: CPU, and below it memory."""
+def _usage_graphs(entry: Entry, history: UseSamples, width: int) -> list[Line]:
+    """Return the entry's recent usage graphs: CPU, and below it memory."""
     assert entry.use is not None
-    info = getattr(entry.value, "info", None)  # of a node: a full bar is all that it has
-    wholes = (info.capacity.cpu_millis, info.capacity.memory_bytes) if info else (0, 0)
+    info = getattr(entry.value, "info", None)  # for a node, a full bar is its capacity
+    capacities = (info.capacity.cpu_millis, info.capacity.memory_bytes) if info else (0, 0)
     now = (f"{entry.use[0] / 10:.1f} %", bytes_text(entry.use[1]))
-    columns = min(GRAPH_MAX, width - _LABEL - _NOW)
+    columns = min(GRAPH_MAX, width - _LABEL_WIDTH - _VALUE_WIDTH)
     lines = []
-    for label, text, values, whole in zip(
-        ("CPU", "memory"), now, history.of(entry.key), wholes, strict=True
+    for label, text, values, capacity in zip(
+        ("CPU", "memory"), now, history.of(entry.key), capacities, strict=True
     ):
-        bars = graph(values, columns, whole)
+        bars = graph(values, columns, capacity)
         lines.append(
             Line(
                 (
-                    Span(f"{label:<{_LABEL}}", Tone.DIM),
-                    Span(f"{text:<{_NOW}}"),
+                    Span(f"{label:<{_LABEL_WIDTH}}", Tone.DIM),
+                    Span(f"{text:<{_VALUE_WIDTH}}"),
                     Span(bars, Tone.DIM),
                 )
             )
@@ -134,10 +134,10 @@ def _graphs(entry: Entry, history: UseSamples, width: int) -> list[Line]:
     return lines
 
 
-_Said = list[tuple[str, Tone]]
+_TonedLines = list[tuple[str, Tone]]
 
 
-def _task(task: Task, now_s: float) -> _Said:
+def _describe_task(task: Task, now_s: float) -> _TonedLines:
     observed = task.observed
     head = task_state(task)
     if observed is not None and not task.is_crash_looping:
@@ -164,55 +164,55 @@ def _task(task: Task, now_s: float) -> _Said:
     ]
 
 
-def _service(service: Service, now_s: float) -> _Said:
+def _describe_service(service: Service, now_s: float) -> _TonedLines:
     record, rollout = service.record, service.rollout
     state, tone = service_state(service)
     by = f" by {record.by}" if record.by else ""
     since = age(record.created_unix_s, now_s)
     changed = f", changed {since} ago{by}" if since else ""
-    said = [(f"{state}; revision {record.revision}{changed}", tone)]
+    texts = [(f"{state}; revision {record.revision}{changed}", tone)]
     if rollout is not None and rollout.message and rollout.state.name != "COMPLETED":
-        said.append((rollout.message, Tone.PASSING))
-    said += [(problem, Tone.PLAIN) for problem in service.problems]
+        texts.append((rollout.message, Tone.PASSING))
+    texts += [(problem, Tone.PLAIN) for problem in service.problems]
     ports = f", ports {ports_text(record.spec.ports)}" if record.spec.ports else ""
-    said.append((f"image {record.spec.task.container.image.reference}{ports}", Tone.DIM))
-    return said
+    texts.append((f"image {record.spec.task.container.image.reference}{ports}", Tone.DIM))
+    return texts
 
 
-def _project(project: Project, objects: Objects) -> _Said:
+def _describe_project(project: Project, objects: Objects) -> _TonedLines:
     state, tone = slots_state(project.slots)
-    said = [(f"{state}; {counted(project.services, 'service')}", tone)]
+    texts = [(f"{state}; {counted(project.services, 'service')}", tone)]
     for service in objects.services.values():
         if service.record.project == project.name:
             text, tone = service_state(service)
             if tone not in (Tone.GOOD, Tone.DIM):
                 why = f": {service.problems[0]}" if service.problems else ""
-                said.append((f"{service.record.spec.name} {text}{why}", tone))
+                texts.append((f"{service.record.spec.name} {text}{why}", tone))
     if project.ports:
-        said.append((f"ports {ports_text(project.ports)}", Tone.DIM))
-    return said
+        texts.append((f"ports {ports_text(project.ports)}", Tone.DIM))
+    return texts
 
 
-def _node(node: Node, now_s: float) -> _Said:
+def _describe_node(node: Node, now_s: float) -> _TonedLines:
     record, info = node.record, node.info
     since = age(node.condition_since_unix_s, now_s)
     head = word(node.condition) + (f" for {since}" if since else "")
     if record.availability.name != "ACTIVE":
         head += f", {word(record.availability)}"
-    said = [(head, node_tone(node)), (node.condition_reason, Tone.PLAIN)]
-    said += [(f"{word(each.kind)}: {each.message}", Tone.PASSING) for each in node.faults]
+    texts = [(head, node_tone(node)), (node.condition_reason, Tone.PLAIN)]
+    texts += [(f"{word(fault.kind)}: {fault.message}", Tone.PASSING) for fault in node.faults]
     cpu, memory = reserved_texts(node.reserved, info.capacity if info else None)
-    said.append((f"reserved: CPU {cpu}, memory {memory}", Tone.DIM))
+    texts.append((f"reserved: CPU {cpu}, memory {memory}", Tone.DIM))
     if info is not None:
         disk = node.usage.disk_bytes if node.usage else 0
         used = f", disk {bytes_text(disk)} used" if disk else ""
-        said.append((f"{info.advertise_address}, Docker {info.engine_version}{used}", Tone.DIM))
+        texts.append((f"{info.advertise_address}, Docker {info.engine_version}{used}", Tone.DIM))
     labels = ", ".join(f"{key}={value}" for key, value in record.labels)
-    said.append((f"labels {labels}" if labels else "", Tone.DIM))
-    return said
+    texts.append((f"labels {labels}" if labels else "", Tone.DIM))
+    return texts
 
 
-def _event(event: Event) -> _Said:
+def _describe_event(event: Event) -> _TonedLines:
     by = f", by {event.by}" if event.by else ""
     fields = ", ".join(f"{key} {value}" for key, value in event.fields)
     return [
@@ -222,7 +222,7 @@ def _event(event: Event) -> _Said:
     ]
 
 
-def _image(placed: PlacedImage, now_s: float) -> _Said:
+def _describe_image(placed: PlacedImage, now_s: float) -> _TonedLines:
     image = placed.image
     users = [*placed.services, *[counted(placed.containers, "container")] * bool(placed.containers)]
     use = f"used by {', '.join(users)}" if users else "no service or container uses it"
@@ -235,7 +235,7 @@ def _image(placed: PlacedImage, now_s: float) -> _Said:
     ]
 
 
-def _volume(placed: PlacedVolume, now_s: float) -> _Said:
+def _describe_volume(placed: PlacedVolume, now_s: float) -> _TonedLines:
     volume = placed.volume
     users = ", ".join(volume.users)
     made = age(volume.created_unix_s, now_s)
@@ -247,7 +247,7 @@ def _volume(placed: PlacedVolume, now_s: float) -> _Said:
 
 
 def values_of(entry: Entry) -> list[tuple[str, str]]:
-    """Return all that is known of an object, name by name, for whoever copies one of them."""
+    """Return an object's fields as name and value pairs, for the copy page."""
     from dray.cli.views.lists import NodesView, ProjectsView
     from dray.cli.views.storage import ImagesView, VolumesView
     from dray.cli.views.tasks import TasksView
@@ -256,27 +256,27 @@ def values_of(entry: Entry) -> list[tuple[str, str]]:
     plain: dict[Any, Any]
     match entry.value:
         case Task() as task:
-            plain = _first(TasksView([task], 0.0).plain())
+            plain = _first_row(TasksView([task], 0.0).plain())
             if task.observed is not None:
                 plain["container"] = task.observed.container_id
                 plain["image_digest"] = task.observed.image_digest
         case Node() as node:
-            plain = _first(NodesView([node]).plain())
+            plain = _first_row(NodesView([node]).plain())
         case Service() as service:
             plain = _plain_service(service)
         case Job() as job:
             plain = dict(plain_job(job))
         case Project() as project:
-            plain = _first(ProjectsView([project], 0.0).plain())
+            plain = _first_row(ProjectsView([project], 0.0).plain())
         case PlacedImage() as placed:
             storage = {placed.nodes[0]: StorageAnswer((placed.image,))}
-            plain = _first(ImagesView(storage, 0.0).plain()) | {"node": ", ".join(placed.nodes)}
+            plain = _first_row(ImagesView(storage, 0.0).plain()) | {"node": ", ".join(placed.nodes)}
         case PlacedVolume() as volume:
-            plain = _first(VolumesView([volume], 0.0).plain())
+            plain = _first_row(VolumesView([volume], 0.0).plain())
         case event:
             plain = {"subject": event.subject, "message": event.message}
             plain["time"] = instant(event.unix_s)
-    return [(name, text) for name, text in _flat("", plain) if text]
+    return [(name, text) for name, text in _flatten("", plain) if text]
 
 
 def _plain_service(service: Service) -> dict[Any, Any]:
@@ -294,13 +294,13 @@ def _plain_service(service: Service) -> dict[Any, Any]:
     }
 
 
-def _first(found: Any) -> dict[Any, Any]:
-    return dict(found[0])
+def _first_row(rows: Any) -> dict[Any, Any]:
+    return dict(rows[0])
 
 
-def _flat(prefix: str, value: Any) -> Sequence[tuple[str, str]]:
-    """Return the leaves of plain values with the way to them."""
+def _flatten(prefix: str, value: Any) -> Sequence[tuple[str, str]]:
+    """Flatten nested values into (path, value) pairs."""
     if not isinstance(value, dict | list):
         return [(prefix, "" if value is None else str(value))]
     pairs = list(value.items() if isinstance(value, dict) else enumerate(value, start=1))
-    return [leaf for key, each in pairs for leaf in _flat(f"{prefix} {key}".strip(), each)]
+    return [leaf for key, item in pairs for leaf in _flatten(f"{prefix} {key}".strip(), item)]

@@ -1,4 +1,4 @@
-"""What the screen wants done outside of itself, after a key."""
+"""Defines the side effects that the TUI's pure core asks the app to perform after a key."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ __all__ = ["Carry", "Copy", "Effect", "Plan", "Quit", "Run", "Save", "Shell"]
 
 @dataclass(frozen=True, slots=True)
 class Quit:
-    """End the screen."""
+    """Quit the TUI."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Carry:
-    """Carry out what was asked about."""
+    """Apply a change that the user has confirmed."""
 
     question: Question
 

@@ -1,4 +1,4 @@
-"""Lays out the screen: the session in, as many lines as the terminal has out."""
+"""Lays out the TUI: renders the session into exactly as many lines as the terminal has."""
 
 from __future__ import annotations
 
@@ -18,24 +18,24 @@ from dray.cli.views.text import bytes_text, counted, cpus
 
 __all__ = ["frame"]
 
-WIDE: Final = 150  # columns from which on details stand beside the list, not below it
+WIDE: Final = 150  # from this width, details are beside the list, not below it
 BESIDE_MAX: Final = 90  # columns of details
-LOW: Final = 14  # lines; a lower terminal has no details
+LOW: Final = 14  # lines; a shorter terminal shows no details
 GAP: Final = "  "
-TABS_WIDE: Final = 108  # columns from which on the pages have room beside one another
-LAST_MIN: Final = 24  # columns that are worth showing of the last cell
-NODES_PART: Final = 3  # nodes take one in so many lines of the page of use
+TABS_WIDE: Final = 108  # from this width, the tab bar is spaced out
+LAST_MIN: Final = 24  # the least useful width of the last column
+NODES_PART: Final = 3  # nodes get 1/N of the usage page's lines
 
 _NOUNS: Final = {
     Kind.USE: "task",
     Kind.HISTORY: "revision",
     Kind.DIFF: "difference",
 }
-_OF_SUBJECTS: Final = frozenset(
+_PAGES_WITH_SUBJECT: Final = frozenset(
     {Kind.LOGS, Kind.EXPLAIN, Kind.HISTORY, Kind.GRAPHS, Kind.EVENTS, Kind.SECRETS}
 )
-_WRITERS: Final = (Tone.FIRST, Tone.SECOND, Tone.THIRD, Tone.FOURTH)
-_COMPLETE: Final = (Kind.VALUES, Kind.SECRETS, Kind.HISTORY)  # their rows say all
+_LOG_SOURCE_TONES: Final = (Tone.FIRST, Tone.SECOND, Tone.THIRD, Tone.FOURTH)
+_PAGES_WITHOUT_DETAILS: Final = (Kind.VALUES, Kind.SECRETS, Kind.HISTORY)
 
 
 def frame(session: Session, width: int, height: int, now_s: float) -> list[Line]:
@@ -47,63 +47,63 @@ def frame(session: Session, width: int, height: int, now_s: float) -> list[Line]
         height: Lines of the terminal; as many are returned.
         now_s: The wall clock.
     """
-    foot = _foot(session, width, now_s)
-    head = [_tabs(session, width), _crumbs(session, width)]
-    room = max(1, height - len(head) - len(foot))
+    footer = _footer(session, width, now_s)
+    header = [_tab_bar(session, width), _breadcrumbs(session, width)]
+    body_height = max(1, height - len(header) - len(footer))
     if session.question is not None:
-        asked = _question(session, width)[: max(2, room - 2)]
-        body = _page(session, width, room - len(asked), now_s) + asked
+        confirmation = _confirmation_lines(session, width)[: max(2, body_height - 2)]
+        body = _page_lines(session, width, body_height - len(confirmation), now_s) + confirmation
     else:
-        body = _page_with_details(session, width, room, now_s)
-    around = [line.fitted(width) for line in (*head, *foot)]
-    return [*around[: len(head)], *body, *around[len(head) :]][:height]
+        body = _page_with_details(session, width, body_height, now_s)
+    around = [line.fitted(width) for line in (*header, *footer)]
+    return [*around[: len(header)], *body, *around[len(header) :]][:height]
 
 
-# --- head ---
+# --- header ---
 
 
-def _tabs(session: Session, width: int) -> Line:
-    """Return the pages that digits open, and how the nodes are."""
-    here = session.pages[0].place.kind
+def _tab_bar(session: Session, width: int) -> Line:
+    """Return the tab bar, with the count of healthy nodes if it fits."""
+    current = session.pages[0].place.kind
     is_wide = width >= TABS_WIDE
     spans = [Span(" ")]
     for number, kind in enumerate(TABS, start=1):
-        chosen = Tone.CHOSEN if kind is here else Tone.PLAIN
+        chosen = Tone.CHOSEN if kind is current else Tone.PLAIN
         spans += [
             Span(str(number % 10), Tone.KEY, kind.value),
             Span(" " * is_wide),
             Span(kind.value, chosen, kind.value),
             Span(GAP if is_wide else " "),
         ]
-    return _ends(spans, [_nodes_state(session)], width) if is_wide else Line(tuple(spans))
+    return _justify(spans, [_nodes_state(session)], width) if is_wide else Line(tuple(spans))
 
 
 def _nodes_state(session: Session) -> Span:
-    """Return how many nodes are well."""
+    """Return the count of healthy nodes."""
     nodes = session.cluster.shown.nodes.values()
-    well = sum(node_tone(node) is Tone.GOOD for node in nodes)
+    healthy = sum(node_tone(node) is Tone.GOOD for node in nodes)
     if not session.cluster.is_known:
         return Span("connecting …", Tone.PASSING)
-    tone = Tone.DIM if well == len(nodes) else Tone.PASSING
-    return Span(f"{well}/{len(nodes)} nodes", tone, "nodes")
+    tone = Tone.DIM if healthy == len(nodes) else Tone.PASSING
+    return Span(f"{healthy}/{len(nodes)} nodes", tone, "nodes")
 
 
-def _crumbs(session: Session, width: int) -> Line:
-    """Return the way to the page, and what of it is shown."""
+def _breadcrumbs(session: Session, width: int) -> Line:
+    """Return the breadcrumb line, with the page's filter and counts on the right."""
     right = _counts(session)
     if width < TABS_WIDE:
         right += [Span(GAP), _nodes_state(session)]
-    room = width - 2 - sum(cells(span.text) for span in right)
+    available = width - 2 - sum(cells(span.text) for span in right)
     last = len(session.pages) - 1
     spans = [Span(_crumb(session.page.place), Tone.STRONG)]
-    for at in range(last - 1, -1, -1):  # where one is counts more than how one came there
+    for at in range(last - 1, -1, -1):  # the current page has priority over its ancestors
         crumb = _crumb(session.pages[at].place)
-        room_left = room - sum(cells(span.text) for span in spans) - len(" / … / ")
+        room_left = available - sum(cells(span.text) for span in spans) - len(" / … / ")
         if cells(crumb) > room_left:
             spans[:0] = [Span("…", Tone.DIM, f"back {last - at}"), Span(" / ", Tone.DIM)]
             break
         spans[:0] = [Span(crumb, Tone.DIM, f"back {last - at}"), Span(" / ", Tone.DIM)]
-    return _ends([Span(" "), *spans], right, width)
+    return _justify([Span(" "), *spans], right, width)
 
 
 def _crumb(place: Place) -> str:
@@ -118,7 +118,7 @@ def _crumb(place: Place) -> str:
             return f"values of {place.key}"
         case Kind.DIFF:
             return f"changes of revision {place.revision}"
-        case kind if place.subject and kind in _OF_SUBJECTS:
+        case kind if place.subject and kind in _PAGES_WITH_SUBJECT:
             return f"{kind.value} of {place.subject}"
         case _:
             return str(place.kind.value)
@@ -144,25 +144,25 @@ def _counts(session: Session) -> list[Span]:
     return [part for span in spans for part in (Span(GAP), span)][1:]
 
 
-def _ends(left: Sequence[Span], right: Sequence[Span], width: int) -> Line:
+def _justify(left: Sequence[Span], right: Sequence[Span], width: int) -> Line:
     """Return a line with something at each end; the left one is cut first."""
     right_width = sum(cells(span.text) for span in right) + 1
-    room = width - right_width
+    available = width - right_width
     spans: list[Span] = []
     for span in left:
-        text = cut(span.text, room)
+        text = cut(span.text, available)
         spans.append(span._replace(text=text))
-        room -= cells(text)
+        available -= cells(text)
         if text != span.text:
             break
-    return Line((*spans, Span(" " * max(0, room)), *right, Span(" ")))
+    return Line((*spans, Span(" " * max(0, available)), *right, Span(" ")))
 
 
-# --- foot ---
+# --- footer ---
 
 
-def _foot(session: Session, width: int, now_s: float) -> list[Line]:
-    """Return notes, and below them what can be pressed or what is typed."""
+def _footer(session: Session, width: int, now_s: float) -> list[Line]:
+    """Return the footer: notices, then the key hints or the prompt."""
     lines = []
     if trouble := session.cluster.trouble(now_s):
         lines.append(said(f" {trouble}", width, Tone.PASSING))
@@ -177,20 +177,20 @@ def _foot(session: Session, width: int, now_s: float) -> list[Line]:
         spans = [part for key, text in keys for part in _hint(key, text, key)]
         lines.append(Line((Span(" "), *spans)))
     elif session.prompt is not None:
-        lines.append(_typed(session.prompt, session.page.place.kind, width))
+        lines.append(_prompt_line(session.prompt, session.page.place.kind, width))
     else:
         lines.append(_hints(session.page.place.kind, width))
     return lines
 
 
-def _typed(prompt: Prompt, kind: Kind, width: int) -> Line:
+def _prompt_line(prompt: Prompt, kind: Kind, width: int) -> Line:
     is_command = prompt.command.name == "command"
     label = ":" if is_command else f"{prompt.command.asks}: "
     typed = Span(prompt.text, Tone.CURSOR if prompt.is_proposed else Tone.PLAIN)
     spans = [Span(f" {label}", Tone.KEY), typed, Span(" ", Tone.CURSOR)]
     if is_command and " " not in prompt.text:
-        found = [each for each in found_by_name(prompt.text) if works_on(each, kind)]
-        names = "  ".join(each.name for each in found)
+        commands = [command for command in found_by_name(prompt.text) if works_on(command, kind)]
+        names = "  ".join(command.name for command in commands)
         left = width - 5 - len(prompt.text)
         spans.append(Span(f"  {cut(names, left)}", Tone.DIM))
     return Line(tuple(spans))
@@ -201,15 +201,15 @@ def _hint(key: str, text: str, command: str) -> tuple[Span, ...]:
 
 
 def _hints(kind: Kind, width: int) -> Line:
-    """Return as many keys of a page as fit, and always how to find the others."""
+    """Return as many of a page's key hints as fit, always ending with the help key."""
     last = _hint("?", "help", "help")
-    room = width - 1 - sum(len(span.text) for span in last)
+    available = width - 1 - sum(len(span.text) for span in last)
     spans: list[Span] = [Span(" ")]
     for command in COMMANDS:
         if command.hint and works_on(command, kind):
             hint = _hint(_first_key(command), command.hint, command.name)
-            room -= sum(len(span.text) for span in hint)
-            if room < 0:
+            available -= sum(len(span.text) for span in hint)
+            if available < 0:
                 break
             spans += hint
     return Line((*spans, *last))
@@ -219,18 +219,18 @@ def _first_key(command: Command) -> str:
     return key_name(command.keys.split()[0])
 
 
-def _question(session: Session, width: int) -> list[Line]:
+def _confirmation_lines(session: Session, width: int) -> list[Line]:
     question = session.question
     assert question is not None
     lines = [_rule(question.title, width, Tone.STRONG)]
     lines += [
-        said(f" {part}", width) for each in question.lines for part in wrapped(each, width - 2)
+        said(f" {part}", width) for text in question.lines for part in wrapped(text, width - 2)
     ]
     return lines
 
 
 def _rule(title: str, width: int, tone: Tone = Tone.DIM, command: str = "") -> Line:
-    """Return a line that parts the screen, with a heading, and perhaps a key at its end."""
+    """Return a horizontal rule with a heading, and optionally a key hint at its end."""
     key = _hint(_first_key(found_by_name(command)[0]), command, command)[:2] if command else ()
     end = (Span(" "), *key, Span(" ─", Tone.DIM)) if key else ()
     width -= sum(len(span.text) for span in end)
@@ -245,12 +245,12 @@ def _rule(title: str, width: int, tone: Tone = Tone.DIM, command: str = "") -> L
 def _page_with_details(session: Session, width: int, height: int, now_s: float) -> list[Line]:
     page = session.page
     selected = page.selected if isinstance(page, ListPage) else None
-    if selected is None or height < LOW or page.place.kind in _COMPLETE:
-        return _page(session, width, height, now_s)
+    if selected is None or height < LOW or page.place.kind in _PAGES_WITHOUT_DETAILS:
+        return _page_lines(session, width, height, now_s)
     if width >= WIDE:
         beside = min(BESIDE_MAX, width * 2 // 5)
         lines = _details(session, selected, beside - 1, height, now_s)
-        shown = _page(session, width - beside - 2, height, now_s)
+        shown = _page_lines(session, width - beside - 2, height, now_s)
         bar = Span(" │ ", Tone.DIM)
         return [
             line._replace(spans=(*line.spans, bar, *other.spans))
@@ -260,7 +260,7 @@ def _page_with_details(session: Session, width: int, height: int, now_s: float) 
     while len(below) > 3 and not below[-1].spans:
         below.pop()
     title = title_of(selected, page.place.kind)
-    shown = _page(session, width, height - len(below), now_s)
+    shown = _page_lines(session, width, height - len(below), now_s)
     indent = Span(" ")
     inside = [line._replace(spans=(indent, *line.spans)) for line in below[1:]]
     more = "graphs" if selected.use is not None else ""
@@ -280,20 +280,20 @@ def _details(
     if explanation.service is not None and explanation.service == session.unexplained():
         above = " ".join(line.text for line in lines)
         further = [
-            each for each in explanation.lines if (each.partition(": ")[2] or each) not in above
+            text for text in explanation.lines if (text.partition(": ")[2] or text) not in above
         ]
-        lines += [Line((Span(part),)) for each in further for part in wrapped(each, width)]
+        lines += [Line((Span(part),)) for text in further for part in wrapped(text, width)]
     if len(lines) > height:
         key = "e" if works_on(found_by_name("explain")[0], kind) else "c"
         lines = [*lines[: height - 1], said(f"… {key} shows all of it", width, Tone.DIM)]
     return lines + [Line()] * (height - len(lines))
 
 
-def _page(session: Session, width: int, height: int, now_s: float) -> list[Line]:
+def _page_lines(session: Session, width: int, height: int, now_s: float) -> list[Line]:
     """Return a page in exactly so many lines."""
     page = session.page
     if isinstance(page, TextPage):
-        lines = _text(page, width, height)
+        lines = _text_page_lines(page, width, height)
     elif isinstance(page, GraphPage):
         indent = Span(" ")
         lines = [
@@ -302,8 +302,12 @@ def _page(session: Session, width: int, height: int, now_s: float) -> list[Line]
         ]
     else:
         assert isinstance(page, ListPage)
-        above = _use(session, width, height // NODES_PART) if page.place.kind is Kind.USE else []
-        lines = above + _list(page, width, height - len(above), now_s)
+        above = (
+            _usage_overview(session, width, height // NODES_PART)
+            if page.place.kind is Kind.USE
+            else []
+        )
+        lines = above + _list_page_lines(page, width, height - len(above), now_s)
     if page.problem:
         parts = wrapped(page.problem, width - 6)
         lines = [Line(), *(said(f"   {part}", width, Tone.BAD) for part in parts)]
@@ -313,7 +317,7 @@ def _page(session: Session, width: int, height: int, now_s: float) -> list[Line]
     return [line.fitted(width) for line in lines[:height]]
 
 
-def _text(page: TextPage, width: int, height: int) -> list[Line]:
+def _text_page_lines(page: TextPage, width: int, height: int) -> list[Line]:
     page.height = height
     rows = page.rows(width - 2)
     if not rows:
@@ -328,19 +332,23 @@ def _text(page: TextPage, width: int, height: int) -> list[Line]:
         if number != before:
             head = f"{text.time} " if page.has_times and text.time else ""
             head += f"{fit(text.head, page.head_width)} " if page.head_width else ""
-        spans = (Span(" "), Span(fit(head, columns), _writer(text)), *_found(part, page, text.tone))
+        spans = (
+            Span(" "),
+            Span(fit(head, columns), _source_tone(text)),
+            *_highlight_matches(part, page, text.tone),
+        )
         lines.append(Line(spans))
         before = number
     return lines
 
 
-def _writer(text: Text) -> Tone:
-    """Return the tone of who wrote a line: the same for one slot, another for its neighbour."""
-    return _WRITERS[sum(text.head.encode()) % len(_WRITERS)]
+def _source_tone(text: Text) -> Tone:
+    """Return the colour of a log line's source; stable per slot, different for neighbours."""
+    return _LOG_SOURCE_TONES[sum(text.head.encode()) % len(_LOG_SOURCE_TONES)]
 
 
-def _found(part: str, page: TextPage, tone: Tone) -> list[Span]:
-    """Return a text with what is searched for in it."""
+def _highlight_matches(part: str, page: TextPage, tone: Tone) -> list[Span]:
+    """Return a text's spans with the search matches highlighted."""
     wanted = page.searched.lower()
     lower = part.lower()
     if not wanted or wanted not in lower or len(lower) != len(part):
@@ -353,25 +361,31 @@ def _found(part: str, page: TextPage, tone: Tone) -> list[Span]:
     return [*spans, Span(part[start:], tone)]
 
 
-def _use(session: Session, width: int, height: int) -> list[Line]:
-    """Return what the cluster uses, then the nodes that are not well and the busiest."""
+def _usage_overview(session: Session, width: int, height: int) -> list[Line]:
+    """Return the cluster's total usage, then the unhealthy nodes and the busiest ones."""
     nodes = list(session.cluster.shown.nodes.values())
     known = [(node.info.capacity, node.usage) for node in nodes if node.info and node.usage]
-    cpu = sum(use.cpu_millis for _, use in known), sum(each.cpu_millis for each, _ in known)
-    memory = sum(use.memory_bytes for _, use in known), sum(each.memory_bytes for each, _ in known)
+    cpu = sum(use.cpu_millis for _, use in known), sum(capacity.cpu_millis for capacity, _ in known)
+    memory = (
+        sum(use.memory_bytes for _, use in known),
+        sum(capacity.memory_bytes for capacity, _ in known),
+    )
     states = Counter(task.state.name.lower() for task in session.cluster.shown.tasks.values())
     counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
     total = f" CPU {cpus(cpu[0])} of {cpus(cpu[1])}{GAP}memory {bytes_text(memory[0])} of "
     lines = [said(f"{total}{bytes_text(memory[1])}{GAP}{counts}", width, Tone.STRONG)]
     nodes.sort(
-        key=lambda it: (node_tone(it) is Tone.GOOD, -(it.usage.cpu_millis if it.usage else 0))
+        key=lambda node: (
+            node_tone(node) is Tone.GOOD,
+            -(node.usage.cpu_millis if node.usage else 0),
+        )
     )
     name_width = max((len(node.record.name) for node in nodes), default=0)
     for node in nodes[: max(1, height - 2)]:
         info, usage = node.info, node.usage
         spans = [Span(f" {node.record.name:<{name_width}}  ", node_tone(node))]
         if info is not None and usage is not None:
-            for label, part, whole, text in (
+            for label, used, capacity, text in (
                 ("CPU", usage.cpu_millis, info.capacity.cpu_millis, cpus(usage.cpu_millis)),
                 (
                     "memory",
@@ -380,30 +394,34 @@ def _use(session: Session, width: int, height: int) -> list[Line]:
                     bytes_text(usage.memory_bytes),
                 ),
             ):
-                spans += [Span(f"{label} ", Tone.DIM), *_bar(part, whole), Span(f" {text:<9}")]
+                spans += [Span(f"{label} ", Tone.DIM), *_bar(used, capacity), Span(f" {text:<9}")]
         else:
             spans.append(Span(node.condition.name.lower().replace("_", " "), node_tone(node)))
         lines.append(Line(tuple(spans)))
     return [*lines, Line()]
 
 
-def _bar(part: int, whole: int, width: int = 12) -> tuple[Span, Span]:
-    """Return which share of a whole is used."""
-    filled = min(width, round(part / whole * width)) if whole else 0
+def _bar(used: int, total: int, width: int = 12) -> tuple[Span, Span]:
+    """Return a bar that shows which share of a total is used."""
+    filled = min(width, round(used / total * width)) if total else 0
     return Span("█" * filled, Tone.GOOD), Span("░" * (width - filled), Tone.DIM)
 
 
-def _list(page: ListPage, width: int, height: int, now_s: float) -> list[Line]:
+def _list_page_lines(page: ListPage, width: int, height: int, now_s: float) -> list[Line]:
     """Return headings and the rows around the selected one."""
     page.height = max(1, height - 1)
     if not page.entries:
-        text = "nothing contains these words; Esc shows all" if page.wanted else _empty(page.place)
+        text = (
+            "nothing contains these words; Esc shows all"
+            if page.wanted
+            else _empty_message(page.place)
+        )
         return [Line(), said(f"   {text}", width, Tone.DIM)]
     last = max(0, len(page.entries) - page.height)
     page.top = min(max(page.top, page.at - page.height + 1), page.at, last)
     shown = page.entries[page.top : page.top + page.height]
     cells_of = [[column.text(entry, now_s) for column in page.columns] for entry in shown]
-    columns = _fitted(page, cells_of, width - 2)
+    columns = _fit_columns(page, cells_of, width - 2)
     lines = [_headings(page, columns, width)]
     for at, (entry, texts) in enumerate(zip(shown, cells_of, strict=True), start=page.top):
         is_marked = entry.key in page.marked
@@ -418,7 +436,7 @@ def _list(page: ListPage, width: int, height: int, now_s: float) -> list[Line]:
     return lines
 
 
-def _empty(place: Place) -> str:
+def _empty_message(place: Place) -> str:
     if place.kind is Kind.PROJECTS:
         return "no project is running yet: `dray up` in the folder of a Compose file starts one"
     noun = {Kind.DIFF: "no differences", Kind.USE: "no tasks"}.get(place.kind)
@@ -429,7 +447,7 @@ def _headings(page: ListPage, columns: Sequence[tuple[int, int]], width: int) ->
     spans = [Span(" ")]
     for number, size in columns:
         column = page.columns[number]
-        title = _title(page, number)
+        title = _column_heading(page, number)
         command = f"sort {column.title}"
         spans += [
             Span(fit(title, size, is_right=column.is_number), Tone.HEADING, command),
@@ -438,23 +456,25 @@ def _headings(page: ListPage, columns: Sequence[tuple[int, int]], width: int) ->
     return Line(tuple(spans[:-1]))
 
 
-def _title(page: ListPage, number: int) -> str:
+def _column_heading(page: ListPage, number: int) -> str:
     """Return a column's heading; the one that sorts says in which direction."""
     title = page.columns[number].title
     is_sorting = number == page.sorted_by and page.place.kind is not Kind.HISTORY
     return f"{title} {'▴' if page.is_reversed else '▾'}" if is_sorting else title
 
 
-def _fitted(page: ListPage, rows: Sequence[Sequence[str]], width: int) -> list[tuple[int, int]]:
+def _fit_columns(
+    page: ListPage, rows: Sequence[Sequence[str]], width: int
+) -> list[tuple[int, int]]:
     """Return the columns that fit, by number, each with its width.
 
-    The widest cell that was seen counts, so that columns stay where they are. The last column gets
-    what is left; those that can be spared go first.
+    The widest cell seen so far counts, so that columns do not jump. The last column gets the
+    remaining width; optional columns are dropped first.
     """
     sizes = page.sizes
     for number in range(len(page.columns)):
         widest = max(cells(row[number]) for row in rows)
-        title = len(_title(page, number))
+        title = len(_column_heading(page, number))
         sizes[number] = max(sizes.get(number, 0), widest, title)
     left = list(range(len(page.columns)))
 
@@ -468,12 +488,12 @@ def _fitted(page: ListPage, rows: Sequence[Sequence[str]], width: int) -> list[t
         if not page.columns[spared].spare or len(left) == 1:
             break
         left.remove(spared)
-    found, room = [], width
+    widths, available = [], width
     for number in left:
-        size = min(sizes[number], max(0, room))
+        size = min(sizes[number], max(0, available))
         if number == left[-1] and not page.columns[number].is_number:
-            size = max(0, room)
+            size = max(0, available)
         if size:
-            found.append((number, size))
-        room -= size + len(GAP)
-    return found
+            widths.append((number, size))
+        available -= size + len(GAP)
+    return widths

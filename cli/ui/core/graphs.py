@@ -1,4 +1,4 @@
-"""The page of graphs: what nodes, services or tasks used in the last hour."""
+"""Renders the TUI's graph page: the last hour of resource usage of nodes, services or tasks."""
 
 from __future__ import annotations
 
@@ -28,57 +28,59 @@ class Measure(NamedTuple):
     text: Callable[[int], str]
 
 
-_MEASURES: Final = (
-    Measure("CPU", lambda used: used.cpu_millis, lambda it: f"{it / 10:.1f} %"),
+_METRICS: Final = (
+    Measure("CPU", lambda used: used.cpu_millis, lambda value: f"{value / 10:.1f} %"),
     Measure("memory", lambda used: used.memory_bytes, bytes_text),
-    Measure("received", lambda used: used.received_bytes, lambda it: f"{bytes_text(it)}/s"),
-    Measure("sent", lambda used: used.sent_bytes, lambda it: f"{bytes_text(it)}/s"),
-    Measure("connections", lambda used: used.connections_millis, lambda it: f"{it / 1000:.1f}/s"),
+    Measure("received", lambda used: used.received_bytes, lambda value: f"{bytes_text(value)}/s"),
+    Measure("sent", lambda used: used.sent_bytes, lambda value: f"{bytes_text(value)}/s"),
+    Measure(
+        "connections", lambda used: used.connections_millis, lambda value: f"{value / 1000:.1f}/s"
+    ),
 )
 
 
 class GraphPage(Page):
-    """What a node, or the tasks of services, used in the last hour.
+    """The usage of a node, or of the tasks of services, in the last hour.
 
     Attributes:
-        used: It, the oldest minute first.
+        used: The usage per minute, oldest first.
     """
 
     def __init__(self, place: Place) -> None:
-        """Know nothing yet."""
+        """Start without data."""
         super().__init__(place)
         self.used = used_by(place, {})
 
     def learn(self, histories: Mapping[str, UsageHistory]) -> None:
-        """Show what nodes have told, by their names."""
+        """Show the usage histories that nodes returned, by node name."""
         self.is_loading = False
         self.used = used_by(self.place, histories)
 
     def move(self, rows: int) -> None:
-        """Stay: all of it is always in sight."""
+        """Do nothing: the page never scrolls."""
 
 
 def used_by(place: Place, histories: Mapping[str, UsageHistory]) -> UsageSeries:
-    """Return what a page is about used on all nodes together."""
+    """Return the usage of a page's subject, summed over all nodes."""
     if place.node:
-        return _sum(each.machine for each in histories.values())
-    return _sum(
-        each.used
+        return _sum_series(history.machine for history in histories.values())
+    return _sum_series(
+        slot_usage.used
         for history in histories.values()
-        for each in history.slots
-        if not place.services or each.slot.service in place.services
-        if not place.slots or each.slot.slot in place.slots
+        for slot_usage in history.slots
+        if not place.services or slot_usage.slot.service in place.services
+        if not place.slots or slot_usage.slot.slot in place.slots
     )
 
 
-def _sum(series: Iterable[UsageSeries]) -> UsageSeries:
+def _sum_series(series: Iterable[UsageSeries]) -> UsageSeries:
     """Return the sums, minute by minute; all of them end now."""
-    from dray.views import UsageSeries  # the screen opens without
+    from dray.views import UsageSeries  # not needed at startup
 
-    found = list(series)
+    all_series = list(series)
     columns = []
-    for measure in _MEASURES:
-        newest_first = (reversed(measure.values(each)) for each in found)
+    for measure in _METRICS:
+        newest_first = (reversed(measure.values(usage)) for usage in all_series)
         sums = [sum(values) for values in zip_longest(*newest_first, fillvalue=0)]
         columns.append(tuple(reversed(sums)))
     return UsageSeries(*columns)
@@ -99,20 +101,22 @@ def graph_lines(used: UsageSeries, width: int, height: int) -> list[Line]:
     """Return the graphs in at most so many lines and columns; low terminals get fewer of them."""
     if not used.cpu_millis:
         return [Line(), Line((Span("  there is no data for this hour", Tone.DIM),))]
-    measures = _MEASURES[: max(1, (height - 1) // 2)]
-    own, rest = divmod(max(height - 1, 0), len(measures))  # lines of a graph with its title
+    measures = _METRICS[: max(1, (height - 1) // 2)]
+    graph_height, rest = divmod(
+        max(height - 1, 0), len(measures)
+    )  # lines of a graph with its title
     columns = max(1, width // MINUTES)  # of one minute
     minutes = min(MINUTES, width)
     lines = []
     for number, measure in enumerate(measures):
         values = measure.values(used)[-minutes:]
         highest = max(values)
-        told = f"{measure.text(values[-1])} now, at most {measure.text(highest)}"
-        lines.append(Line((Span(f"{measure.title}  ", Tone.STRONG), Span(told))))
+        summary = f"{measure.text(values[-1])} now, at most {measure.text(highest)}"
+        lines.append(Line((Span(f"{measure.title}  ", Tone.STRONG), Span(summary))))
         drawn = [value for value in values for _ in range(columns)]
         lines += [
             Line((Span(bar.rjust(minutes * columns), Tone.FIRST),))
-            for bar in bars(drawn, max(1, own - 1 + (number < rest)), highest)
+            for bar in bars(drawn, max(1, graph_height - 1 + (number < rest)), highest)
         ]
     begin, end = f"{minutes} min ago", "now"
     axis = begin + end.rjust(minutes * columns - len(begin))

@@ -1,4 +1,4 @@
-"""The lists: which objects a page has, in which columns, and what they are sorted by."""
+"""Defines the TUI's list pages: their rows, columns, sort orders and state colours."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ __all__ = [
 
 NAMES_MAX: Final = 3  # of nodes in one cell
 _DIGITS: Final = re.compile(r"(\d{1,99})")  # Python refuses numbers of thousands of digits
-_WORST: Final = (  # of a group's states the first one that occurs is the one to know
+_STATES_WORST_FIRST: Final = (  # a group shows the first of these that occurs
     *(SlotState.FAILED, SlotState.UNHEALTHY, SlotState.PENDING, SlotState.UNKNOWN),
     *(SlotState.STARTING, SlotState.STOPPING, SlotState.RUNNING, SlotState.COMPLETED),
 )
@@ -65,7 +65,7 @@ _ROLLOUTS: Final = {
 
 
 class Entry(NamedTuple):
-    """A row: what identifies it, its name on this page, the object, and what that uses."""
+    """A list row: its key, its name on this page, the object, and its resource usage."""
 
     key: str
     name: str
@@ -83,11 +83,11 @@ class Column:
 
     Attributes:
         title: Its heading, in capitals.
-        text: The cell of an entry; also takes the wall clock.
-        order: What entries are sorted by.
-        is_number: Right-aligned, sorted from the highest, and not looked at by filters.
-        spare: Narrow terminals go without it, the highest first; 0: it always stays.
-        tone: What the cell means.
+        text: Returns an entry's cell; also takes the wall clock.
+        order: Returns an entry's sort key.
+        is_number: Right-aligned, sorted descending, and ignored by filters.
+        spare: Narrow terminals drop columns with the highest value first; 0 is never dropped.
+        tone: Returns the cell's colour.
     """
 
     title: str
@@ -99,42 +99,45 @@ class Column:
 
 
 def natural(name: str) -> tuple[str | int, ...]:
-    """Return what sorts names as people do: n2 before n10."""
+    """Return a key for natural sorting: n2 before n10."""
     parts = _DIGITS.split(name)
     return tuple(int(part) if at % 2 else part for at, part in enumerate(parts))
 
 
-def _text(title: str, text: Callable[[Any], str], spare: int = 0) -> Column:
+def _text_column(title: str, text: Callable[[Any], str], spare: int = 0) -> Column:
     """Return a column of the value's own text."""
     return Column(
-        title, lambda each, _: text(each.value), lambda each: natural(text(each.value)), spare=spare
+        title,
+        lambda entry, _: text(entry.value),
+        lambda entry: natural(text(entry.value)),
+        spare=spare,
     )
 
 
-def _since(title: str, unix_s: Callable[[Any], float], spare: int = 0) -> Column:
+def _age_column(title: str, unix_s: Callable[[Any], float], spare: int = 0) -> Column:
     return Column(
         title,
-        lambda each, now_s: age(unix_s(each.value), now_s),
-        lambda each: -unix_s(each.value),
+        lambda entry, now_s: age(unix_s(entry.value), now_s),
+        lambda entry: -unix_s(entry.value),
         is_number=True,
         spare=spare,
     )
 
 
-def _name(title: str) -> Column:
-    return Column(title, lambda each, _: each.name, lambda each: natural(each.name))
+def _name_column(title: str) -> Column:
+    return Column(title, lambda entry, _: entry.name, lambda entry: natural(entry.name))
 
 
 # --- states ---
 
 
 def state_tone(state: SlotState) -> Tone:
-    """Return what the state of a slot means."""
+    """Return the colour for a slot's state."""
     return _TONES.get(state, Tone.PASSING)
 
 
 def task_tone(task: Task) -> Tone:
-    """Return what the state of a task means."""
+    """Return the colour for a task's state."""
     return Tone.BAD if task.is_crash_looping else state_tone(task.state)
 
 
@@ -144,12 +147,12 @@ def is_well(task: Task) -> bool:
 
 
 def slots_state(slots: Sequence[SlotStateCount]) -> tuple[str, Tone]:
-    """Return the worst state of some slots, and how many are in it if others are well."""
+    """Return the worst state of some slots, with its count if not all slots are in it."""
     if looping := sum(count.crash_looping for count in slots):
         is_all = looping == sum(count.count for count in slots)
         return CRASH_LOOP if is_all else f"{looping} {CRASH_LOOP}", Tone.BAD
-    counts = {each.state: each.count for each in slots if each.count}
-    worst = next((state for state in _WORST if state in counts), None)
+    counts = {slot.state: slot.count for slot in slots if slot.count}
+    worst = next((state for state in _STATES_WORST_FIRST if state in counts), None)
     if worst is None:
         return "nothing runs", Tone.DIM
     number = f"{counts[worst]} " if len(counts) > 1 and state_tone(worst) is not Tone.GOOD else ""
@@ -159,8 +162,8 @@ def slots_state(slots: Sequence[SlotStateCount]) -> tuple[str, Tone]:
 def service_state(service: Service) -> tuple[str, Tone]:
     """Return how a service is, in a few words: its update first, then its worst task."""
     rollout = service.rollout
-    if rollout is not None and (found := _ROLLOUTS.get(rollout.state.name)) is not None:
-        text, tone = found
+    if rollout is not None and (status := _ROLLOUTS.get(rollout.state.name)) is not None:
+        text, tone = status
         return f"{text} {rollout.updated}/{rollout.total}", tone
     if service.record.spec.mode.is_off and not service.slots:
         return "stopped", Tone.DIM
@@ -168,7 +171,7 @@ def service_state(service: Service) -> tuple[str, Tone]:
 
 
 def node_tone(node: Node) -> Tone:
-    """Return what the condition of a node means."""
+    """Return the colour for a node's condition."""
     if node.condition.name != "READY":
         return Tone.BAD
     return Tone.PASSING if node.faults or node.record.availability.name != "ACTIVE" else Tone.GOOD
@@ -177,12 +180,12 @@ def node_tone(node: Node) -> Tone:
 def _node_state(node: Node) -> str:
     availability = word(node.record.availability)
     aside = () if availability == "active" else (availability,)
-    return ", ".join((word(node.condition), *aside, *(word(each.kind) for each in node.faults)))
+    return ", ".join((word(node.condition), *aside, *(word(fault.kind) for fault in node.faults)))
 
 
-def _running(slots: Iterable[SlotStateCount]) -> int:
-    well = (SlotState.RUNNING, SlotState.COMPLETED)
-    return sum(each.count - each.crash_looping for each in slots if each.state in well)
+def _running_count(slots: Iterable[SlotStateCount]) -> int:
+    healthy = (SlotState.RUNNING, SlotState.COMPLETED)
+    return sum(slot.count - slot.crash_looping for slot in slots if slot.state in healthy)
 
 
 def _restarts(slots: Iterable[SlotStateCount]) -> int:
@@ -192,31 +195,31 @@ def _restarts(slots: Iterable[SlotStateCount]) -> int:
 # --- columns ---
 
 
-def _cpu(each: Entry, _now_s: float) -> str:
-    return "" if each.use is None else f"{each.use[0] / 10:.1f} %"
+def _cpu(entry: Entry, _now_s: float) -> str:
+    return "" if entry.use is None else f"{entry.use[0] / 10:.1f} %"
 
 
-def _memory(each: Entry, _now_s: float) -> str:
-    return "" if each.use is None else bytes_text(each.use[1])
+def _memory(entry: Entry, _now_s: float) -> str:
+    return "" if entry.use is None else bytes_text(entry.use[1])
 
 
-_USE: Final = (
-    Column("CPU", _cpu, lambda each: -each.use[0] if each.use else 0, is_number=True, spare=3),
+_USAGE_COLUMNS: Final = (
+    Column("CPU", _cpu, lambda entry: -entry.use[0] if entry.use else 0, is_number=True, spare=3),
     Column(
-        "MEMORY", _memory, lambda each: -each.use[1] if each.use else 0, is_number=True, spare=4
+        "MEMORY", _memory, lambda entry: -entry.use[1] if entry.use else 0, is_number=True, spare=4
     ),
 )
 
 
-def _node_use(title: str, at: int, text: Callable[[int], str]) -> Column:
+def _node_usage_column(title: str, at: int, text: Callable[[int], str]) -> Column:
     """Return a column of what a node uses of what it has."""
 
     def shown(each: Entry, _now_s: float) -> str:
         info = each.value.info
         if each.use is None or info is None:
             return "unknown"
-        whole = (info.capacity.cpu_millis, info.capacity.memory_bytes)[at]
-        return f"{text(each.use[at])} of {text(whole)}"
+        capacity = (info.capacity.cpu_millis, info.capacity.memory_bytes)[at]
+        return f"{text(each.use[at])} of {text(capacity)}"
 
     def order(each: Entry) -> int:
         return -each.use[at] if each.use else 0
@@ -224,91 +227,107 @@ def _node_use(title: str, at: int, text: Callable[[int], str]) -> Column:
     return Column(title, shown, order, is_number=True, spare=3 + at)
 
 
-def _count(
+def _count_column(
     title: str, text: Callable[[Any], str], order: Callable[[Any], int], spare: int = 0
 ) -> Column:
     return Column(
         title,
-        lambda each, _: text(each.value),
-        lambda each: -order(each.value),
+        lambda entry, _: text(entry.value),
+        lambda entry: -order(entry.value),
         is_number=True,
         spare=spare,
     )
 
 
-_TASKS: Final = (
-    Column("SLOT", lambda each, _: each.name, lambda each: each.value.slot),
+_TASK_COLUMNS: Final = (
+    Column("SLOT", lambda entry, _: entry.name, lambda entry: entry.value.slot),
     Column(
         "STATE",
-        lambda each, _: state_text(each.value),
-        lambda each: -1 if each.value.is_crash_looping else _WORST.index(each.value.state),
-        tone=lambda each: task_tone(each.value),
+        lambda entry, _: state_text(entry.value),
+        lambda entry: (
+            -1 if entry.value.is_crash_looping else _STATES_WORST_FIRST.index(entry.value.state)
+        ),
+        tone=lambda entry: task_tone(entry.value),
     ),
     Column(
-        "NODE", lambda each, _: each.value.node_name, lambda each: natural(each.value.node_name)
+        "NODE", lambda entry, _: entry.value.node_name, lambda entry: natural(entry.value.node_name)
     ),
-    *_USE,
-    _since("SINCE", lambda task: task.observed.since_unix_s if task.observed else 0.0, spare=5),
-    _count("RESTARTS", lambda task: str(restarts_of(task)), restarts_of, 7),
-    _text("REV", lambda task: str(task.runs_revision or task.service_revision or ""), spare=7),
-    _text("ADDRESS", lambda task: task.observed.address if task.observed else "", spare=8),
-    _text("IMAGE", lambda task: short_digests(task.image), spare=9),
-    _text("REASON", lambda task: task.reason, spare=6),
+    *_USAGE_COLUMNS,
+    _age_column(
+        "SINCE", lambda task: task.observed.since_unix_s if task.observed else 0.0, spare=5
+    ),
+    _count_column("RESTARTS", lambda task: str(restarts_of(task)), restarts_of, 7),
+    _text_column(
+        "REV", lambda task: str(task.runs_revision or task.service_revision or ""), spare=7
+    ),
+    _text_column("ADDRESS", lambda task: task.observed.address if task.observed else "", spare=8),
+    _text_column("IMAGE", lambda task: short_digests(task.image), spare=9),
+    _text_column("REASON", lambda task: task.reason, spare=6),
 )
-_SERVICES: Final = (
-    _name("SERVICE"),
+_SERVICE_COLUMNS: Final = (
+    _name_column("SERVICE"),
     Column(
         "STATE",
-        lambda each, _: service_state(each.value)[0],
-        lambda each: service_state(each.value)[0],
-        tone=lambda each: service_state(each.value)[1],
+        lambda entry, _: service_state(entry.value)[0],
+        lambda entry: service_state(entry.value)[0],
+        tone=lambda entry: service_state(entry.value)[1],
     ),
-    _count("RUNS", lambda it: f"{_running(it.slots)}/{it.desired}", lambda it: _running(it.slots)),
-    *_USE,
-    _count("RESTARTS", lambda it: str(_restarts(it.slots)), lambda it: _restarts(it.slots), 8),
-    _count("REV", lambda it: str(it.record.revision), lambda it: it.record.revision, 6),
-    _since("CHANGED", lambda service: service.record.created_unix_s, spare=8),
-    _text("PORTS", lambda service: ports_text(service.record.spec.ports), spare=9),
-    _text(
-        "IMAGE", lambda it: short_digests(it.record.spec.task.container.image.reference), spare=7
-    ),
-)
-_PROJECTS: Final = (
-    _name("PROJECT"),
-    Column(
-        "STATE",
-        lambda each, _: _project_state(each.value)[0],
-        lambda each: _project_state(each.value)[0],
-        tone=lambda each: _project_state(each.value)[1],
-    ),
-    _count(
+    _count_column(
         "RUNS",
-        lambda it: f"{_running(it.slots)}/{sum(each.count for each in it.slots)}",
-        lambda it: _running(it.slots),
+        lambda item: f"{_running_count(item.slots)}/{item.desired}",
+        lambda item: _running_count(item.slots),
     ),
-    _count("SERVICES", lambda it: str(it.services), lambda it: it.services, 7),
-    *_USE,
-    _since("CHANGED", lambda project: project.updated_unix_s, spare=9),
-    _text("PORTS", lambda project: ports_text(project.ports), spare=8),
+    *_USAGE_COLUMNS,
+    _count_column(
+        "RESTARTS", lambda item: str(_restarts(item.slots)), lambda item: _restarts(item.slots), 8
+    ),
+    _count_column(
+        "REV", lambda item: str(item.record.revision), lambda item: item.record.revision, 6
+    ),
+    _age_column("CHANGED", lambda service: service.record.created_unix_s, spare=8),
+    _text_column("PORTS", lambda service: ports_text(service.record.spec.ports), spare=9),
+    _text_column(
+        "IMAGE",
+        lambda item: short_digests(item.record.spec.task.container.image.reference),
+        spare=7,
+    ),
 )
-_NODES: Final = (
-    _name("NODE"),
+_PROJECT_COLUMNS: Final = (
+    _name_column("PROJECT"),
+    Column(
+        "STATE",
+        lambda entry, _: _project_state(entry.value)[0],
+        lambda entry: _project_state(entry.value)[0],
+        tone=lambda entry: _project_state(entry.value)[1],
+    ),
+    _count_column(
+        "RUNS",
+        lambda item: f"{_running_count(item.slots)}/{sum(slot.count for slot in item.slots)}",
+        lambda item: _running_count(item.slots),
+    ),
+    _count_column("SERVICES", lambda item: str(item.services), lambda item: item.services, 7),
+    *_USAGE_COLUMNS,
+    _age_column("CHANGED", lambda project: project.updated_unix_s, spare=9),
+    _text_column("PORTS", lambda project: ports_text(project.ports), spare=8),
+)
+_NODE_COLUMNS: Final = (
+    _name_column("NODE"),
     Column(
         "CONDITION",
-        lambda each, _: _node_state(each.value),
-        lambda each: _node_state(each.value),
-        tone=lambda each: node_tone(each.value),
+        lambda entry, _: _node_state(entry.value),
+        lambda entry: _node_state(entry.value),
+        tone=lambda entry: node_tone(entry.value),
     ),
-    _count("TASKS", lambda node: str(node.tasks), lambda node: node.tasks),
-    _node_use("CPU", 0, cpus),
-    _node_use("MEMORY", 1, bytes_text),
-    _text("ROLE", lambda node: "manager" if node.record.is_manager else "worker", spare=7),
-    _text("ADDRESS", lambda node: node.info.advertise_address if node.info else "", spare=8),
-    _text("VERSION", lambda node: node.info.version if node.info else "", spare=9),
+    _count_column("TASKS", lambda node: str(node.tasks), lambda node: node.tasks),
+    _node_usage_column("CPU", 0, cpus),
+    _node_usage_column("MEMORY", 1, bytes_text),
+    _text_column("ROLE", lambda node: "manager" if node.record.is_manager else "worker", spare=7),
+    _text_column("ADDRESS", lambda node: node.info.advertise_address if node.info else "", spare=8),
+    _text_column("VERSION", lambda node: node.info.version if node.info else "", spare=9),
 )
 
 
-def _job(at: int, title: str) -> Column:
+def _job_column(at: int, title: str) -> Column:
     """Return a column of what `dray jobs` lists."""
 
     def text(each: Entry, now_s: float) -> str:
@@ -325,70 +344,75 @@ def _job(at: int, title: str) -> Column:
     return Column(title, text, order, spare={"NOTE": 1, "TOOK": 2, "RUN": 3}.get(title, 0))
 
 
-_JOBS: Final = tuple(_job(at, title) for at, title in enumerate(JobsView((), 0.0).table().columns))
-_LEVELS: Final = {"WARNING": Tone.PASSING, "ERROR": Tone.BAD}
-_EVENTS: Final = (
-    _since("AGE", lambda event: event.unix_s),
+_JOB_COLUMNS: Final = tuple(
+    _job_column(at, title) for at, title in enumerate(JobsView((), 0.0).table().columns)
+)
+_LEVEL_TONES: Final = {"WARNING": Tone.PASSING, "ERROR": Tone.BAD}
+_EVENT_COLUMNS: Final = (
+    _age_column("AGE", lambda event: event.unix_s),
     Column(
         "LEVEL",
-        lambda each, _: word(each.value.level),
-        lambda each: -each.value.level.value,
+        lambda entry, _: word(entry.value.level),
+        lambda entry: -entry.value.level.value,
         spare=1,
-        tone=lambda each: _LEVELS.get(each.value.level.name, Tone.PLAIN),
+        tone=lambda entry: _LEVEL_TONES.get(entry.value.level.name, Tone.PLAIN),
     ),
-    _text("SUBJECT", lambda event: event.subject),
+    _text_column("SUBJECT", lambda event: event.subject),
     Column(
         "WHAT",
-        lambda each, _: each.value.message,
-        lambda each: each.value.message,
-        tone=lambda each: _LEVELS.get(each.value.level.name, Tone.PLAIN),
+        lambda entry, _: entry.value.message,
+        lambda entry: entry.value.message,
+        tone=lambda entry: _LEVEL_TONES.get(entry.value.level.name, Tone.PLAIN),
     ),
 )
-_IMAGES: Final = (
-    _name("IMAGE"),
-    _count(
-        "SIZE", lambda it: bytes_text(it.image.size_bytes), lambda it: it.image.size_bytes, spare=1
-    ),
-    _since("BUILT", lambda it: it.image.created_unix_s, spare=3),
-    _text("NODES", lambda it: _few(it.nodes), spare=2),
-    _text("USED BY", lambda it: _users(it)),
-)
-_VOLUMES: Final = (
-    _name("VOLUME"),
-    _text("NODE", lambda it: it.node),
-    _count(
+_IMAGE_COLUMNS: Final = (
+    _name_column("IMAGE"),
+    _count_column(
         "SIZE",
-        lambda it: "" if it.volume.size_bytes is None else bytes_text(it.volume.size_bytes),
-        lambda it: it.volume.size_bytes or 0,
+        lambda item: bytes_text(item.image.size_bytes),
+        lambda item: item.image.size_bytes,
         spare=1,
     ),
-    _since("AGE", lambda it: it.volume.created_unix_s, spare=2),
-    _text("DRIVER", lambda it: it.volume.driver, spare=3),
-    _text("USED BY", lambda it: ", ".join(it.volume.users)),
+    _age_column("BUILT", lambda item: item.image.created_unix_s, spare=3),
+    _text_column("NODES", lambda item: _names_or_count(item.nodes), spare=2),
+    _text_column("USED BY", lambda item: _users(item)),
+)
+_VOLUME_COLUMNS: Final = (
+    _name_column("VOLUME"),
+    _text_column("NODE", lambda item: item.node),
+    _count_column(
+        "SIZE",
+        lambda item: "" if item.volume.size_bytes is None else bytes_text(item.volume.size_bytes),
+        lambda item: item.volume.size_bytes or 0,
+        spare=1,
+    ),
+    _age_column("AGE", lambda item: item.volume.created_unix_s, spare=2),
+    _text_column("DRIVER", lambda item: item.volume.driver, spare=3),
+    _text_column("USED BY", lambda item: ", ".join(item.volume.users)),
 )
 COLUMNS: Final[Mapping[Kind, tuple[Column, ...]]] = {
-    Kind.PROJECTS: _PROJECTS,
-    Kind.SERVICES: _SERVICES,
-    Kind.JOBS: _JOBS,
-    Kind.TASKS: _TASKS,
-    Kind.USE: _TASKS,
-    Kind.NODES: _NODES,
-    Kind.EVENTS: _EVENTS,
-    Kind.IMAGES: _IMAGES,
-    Kind.VOLUMES: _VOLUMES,
+    Kind.PROJECTS: _PROJECT_COLUMNS,
+    Kind.SERVICES: _SERVICE_COLUMNS,
+    Kind.JOBS: _JOB_COLUMNS,
+    Kind.TASKS: _TASK_COLUMNS,
+    Kind.USE: _TASK_COLUMNS,
+    Kind.NODES: _NODE_COLUMNS,
+    Kind.EVENTS: _EVENT_COLUMNS,
+    Kind.IMAGES: _IMAGE_COLUMNS,
+    Kind.VOLUMES: _VOLUME_COLUMNS,
 }
 """The columns of the pages that list objects of the cluster."""
 ASKED: Final = frozenset({Kind.EVENTS, Kind.JOBS, Kind.IMAGES, Kind.VOLUMES})
-"""Those of which the cluster tells only while their page is open."""
+"""The pages whose rows are fetched only while they are open."""
 
 
-def _few(names: Sequence[str]) -> str:
+def _names_or_count(names: Sequence[str]) -> str:
     """Return some names, or how many there are."""
     return ", ".join(names) if len(names) <= NAMES_MAX else str(len(names))
 
 
 def _users(image: PlacedImage) -> str:
-    """Return what uses an image: services, or containers that no service of now has."""
+    """Return an image's users: its services, or else the number of its containers."""
     if image.services or not image.containers:
         return ", ".join(image.services)
     return counted(image.containers, "container")
@@ -405,8 +429,8 @@ def columns_of(table: Table) -> tuple[Column, ...]:
         spare = table.optional.index(title) + 1 if title in table.optional else 0
         return Column(
             title,
-            lambda each, _: each.value[at],
-            lambda each: natural(each.value[at]),
+            lambda entry, _: entry.value[at],
+            lambda entry: natural(entry.value[at]),
             spare=spare and len(table.optional) + 1 - spare,
         )
 
@@ -417,16 +441,16 @@ def contents_table(projects: Iterable[ProjectSpec]) -> Table:
     """Return the secrets and configs of projects by name, and which services have them."""
     rows = []
     for spec in projects:
-        containers = [(each.name, each.task.container) for each in spec.services]
+        containers = [(service.name, service.task.container) for service in spec.services]
         for kind, contents in (("secret", spec.secrets), ("config", spec.configs)):
-            for each in contents:
+            for content in contents:
                 users = [
                     name
                     for name, container in containers
                     for mount in (container.secrets if kind == "secret" else container.configs)
-                    if mount.source == each.key
+                    if mount.source == content.key
                 ]
-                rows.append((f"{spec.name}/{each.key}", kind, ", ".join(dict.fromkeys(users))))
+                rows.append((f"{spec.name}/{content.key}", kind, ", ".join(dict.fromkeys(users))))
     return Table(("NAME", "KIND", "USED BY"), tuple(sorted(rows)))
 
 
@@ -435,27 +459,36 @@ def contents_table(projects: Iterable[ProjectSpec]) -> Table:
 
 def image_entries(images: Iterable[PlacedImage]) -> list[Entry]:
     """Return the rows of images."""
-    return [Entry(f"{it.name} {it.image.image_id}", it.name, it) for it in images]
+    return [
+        Entry(f"{placed.name} {placed.image.image_id}", placed.name, placed) for placed in images
+    ]
 
 
 def volume_entries(volumes: Iterable[PlacedVolume]) -> list[Entry]:
     """Return the rows of volumes."""
-    return [Entry(f"{it.node} {it.volume.name}", shown_name(it.volume), it) for it in volumes]
+    return [
+        Entry(f"{placed.node} {placed.volume.name}", shown_name(placed.volume), placed)
+        for placed in volumes
+    ]
 
 
 def entries_of(place: Place, objects: Objects, use: Mapping[str, Use]) -> list[Entry]:
     """Return what a page lists, in no order."""
     match place.kind:
         case Kind.PROJECTS:
-            return [Entry(key, key, it, use.get(key)) for key, it in objects.projects.items()]
+            return [
+                Entry(key, key, project, use.get(key)) for key, project in objects.projects.items()
+            ]
         case Kind.NODES:
             nodes = objects.nodes.items()
-            return [Entry(key, it.record.name, it, use.get(key)) for key, it in nodes]
+            return [Entry(key, node.record.name, node, use.get(key)) for key, node in nodes]
         case Kind.SERVICES:
             return [
-                Entry(key, it.record.spec.name if place.project else key, it, use.get(key))
-                for key, it in objects.services.items()
-                if place.project in ("", it.record.project)
+                Entry(
+                    key, service.record.spec.name if place.project else key, service, use.get(key)
+                )
+                for key, service in objects.services.items()
+                if place.project in ("", service.record.project)
             ]
         case Kind.TASKS | Kind.USE:
             return [

@@ -1,4 +1,4 @@
-"""The two kinds of pages, lists and texts: what they hold, what is chosen, where they are."""
+"""Holds the state of the TUI's list and text pages: content, filter, selection and scrolling."""
 
 from __future__ import annotations
 
@@ -28,26 +28,26 @@ if TYPE_CHECKING:
 __all__ = ["ListPage", "Page", "Text", "TextPage"]
 
 TEXTS_MAX: Final = 20_000  # lines of one page; the oldest go first
-BYTES_MAX: Final = 8 * 1024**2  # of them all: one may have 64 KiB
-_KEPT: Final = 0.9  # of a limit that is reached: what is left is laid out anew
+BYTES_MAX: Final = 8 * 1024**2  # of all lines; a single one may have 64 KiB
+_TRIM_TO_FRACTION: Final = 0.9  # trim below the limit, since trimming redoes the layout
 
 
 class Page:
-    """A page of the screen.
+    """A page of the TUI.
 
     Attributes:
-        place: What it is about.
-        wanted: What the filter asks for; empty: everything.
-        height: Rows that the terminal has for it.
-        top: The first row that is shown.
-        is_loading: What it shows is still being asked for.
-        editions: Grows when that has to be asked for again.
-        problem: Why it could not be had; empty: nothing is wrong.
-        remark: What to know of what it shows; empty: nothing.
+        place: Its kind and subject.
+        wanted: The filter text; empty shows everything.
+        height: The rows available to it.
+        top: The first visible row.
+        is_loading: Its content has not arrived yet.
+        editions: Incremented to make the app reload its content.
+        problem: Why its content could not be loaded; empty if nothing is wrong.
+        remark: A notice about its content, such as missing nodes; may be empty.
     """
 
     def __init__(self, place: Place) -> None:
-        """Show a place from its beginning."""
+        """Open a page, scrolled to the top."""
         self.place = place
         self.wanted = ""
         self.height = 1
@@ -62,7 +62,7 @@ class Page:
         raise NotImplementedError
 
     def narrow(self, wanted: str) -> None:
-        """Show only what has these words."""
+        """Set the filter."""
         raise NotImplementedError
 
 
@@ -81,7 +81,7 @@ class ListPage(Page):
     """
 
     def __init__(self, place: Place) -> None:
-        """Have no entries yet."""
+        """Start without entries."""
         super().__init__(place)
         self.columns: Sequence[Column] = COLUMNS.get(place.kind, ())
         self.entries: list[Entry] = []
@@ -91,7 +91,7 @@ class ListPage(Page):
         self.sorted_by = 3 if place.kind is Kind.USE else 0
         self.is_reversed = False
         self.sizes: dict[int, int] = {}
-        self._all: list[Entry] = []
+        self._unfiltered: list[Entry] = []
 
     @property
     def selected(self) -> Entry | None:
@@ -100,21 +100,21 @@ class ListPage(Page):
 
     @property
     def chosen(self) -> list[Entry]:
-        """What a command is about: the marked entries, or else the selected one."""
-        marked = [each for each in self._all if each.key in self.marked]
+        """The targets of a command: the marked entries, or else the selected one."""
+        marked = [entry for entry in self._unfiltered if entry.key in self.marked]
         return marked or ([self.selected] if self.selected else [])
 
     def learn(self, objects: Objects, use: dict[str, Use]) -> None:
-        """List what the cluster has now, if that is what the page shows."""
+        """Update the entries from the cluster state, if this page lists that."""
         if self.place.kind in COLUMNS and self.place.kind not in ASKED:
             self.show(entries_of(self.place, objects, use))
 
     def show(self, entries: list[Entry]) -> None:
         """List these; the same entry stays selected wherever it is now."""
-        self._all, self.total = entries, len(entries)
+        self._unfiltered, self.total = entries, len(entries)
         self.is_loading = False
         if self.marked:
-            self.marked &= {each.key for each in entries}
+            self.marked &= {entry.key for entry in entries}
         self.arrange()
 
     def show_table(self, table: Table, keys: Iterable[str]) -> None:
@@ -125,31 +125,31 @@ class ListPage(Page):
     def arrange(self) -> None:
         """Filter and sort again."""
         selected = self.selected
-        found = self._all
+        entries = self._unfiltered
         if self.wanted:
             texts = [column.text for column in self.columns if not column.is_number]
-            found = [
-                each
-                for each in found
-                if matches(" ".join([text(each, 0.0) for text in texts]), self.wanted)
+            entries = [
+                entry
+                for entry in entries
+                if matches(" ".join([text(entry, 0.0) for text in texts]), self.wanted)
             ]
         if self.columns and (self.sorted_by or self.place.kind in COLUMNS):
-            found = sorted(found, key=self.columns[self.sorted_by].order)
+            entries = sorted(entries, key=self.columns[self.sorted_by].order)
         if self.is_reversed:
-            found = found[::-1]
+            entries = entries[::-1]
         if self.place.kind is Kind.USE:
-            found = sorted(found, key=lambda each: is_well(each.value))
-        self.entries = found
+            entries = sorted(entries, key=lambda entry: is_well(entry.value))
+        self.entries = entries
         if selected is not None:
             self.select(selected.key)
-        self.at = max(0, min(self.at, len(found) - 1))
+        self.at = max(0, min(self.at, len(entries) - 1))
 
     def select(self, key: str) -> None:
         """Select an entry, if it is listed."""
         if self.at < len(self.entries) and self.entries[self.at].key == key:
             return
-        for at, each in enumerate(self.entries):
-            if each.key == key:
+        for at, entry in enumerate(self.entries):
+            if entry.key == key:
                 self.at = at
                 return
 
@@ -170,7 +170,7 @@ class ListPage(Page):
 
     def mark_all(self) -> None:
         """Mark all entries that are listed; once more: none."""
-        shown = {each.key for each in self.entries}
+        shown = {entry.key for entry in self.entries}
         self.marked = set() if shown <= self.marked else self.marked | shown
 
     def mark(self) -> None:
@@ -181,7 +181,7 @@ class ListPage(Page):
 
 
 class Text(NamedTuple):
-    """A line of a text page: the line, and what stands before it, such as who wrote it."""
+    """A line of a text page, with an optional prefix such as its log source."""
 
     body: str
     head: str = ""
@@ -190,19 +190,19 @@ class Text(NamedTuple):
 
 
 class TextPage(Page):
-    """Lines of text: logs, an explanation, the help.
+    """A page of text: logs, an explanation, or the help.
 
     Attributes:
-        texts: The lines; in one page they have heads, or none has.
-        is_folded: Whether long lines go on below, or are cut.
-        has_times: Whether times are shown.
-        searched: What is looked for.
-        is_following: Whether the end stays in sight.
-        since: From when on logs are read, as it was typed; empty: the last lines.
+        texts: The lines; either all have a prefix or none has.
+        is_folded: Whether long lines are wrapped instead of truncated.
+        has_times: Whether timestamps are shown.
+        searched: The search text.
+        is_following: Whether the view stays at the end.
+        since: The log start time as typed; empty for the last lines.
     """
 
     def __init__(self, place: Place) -> None:
-        """Have no lines yet."""
+        """Start without lines."""
         super().__init__(place)
         self.texts: list[Text] = []
         self.is_folded = True
@@ -220,12 +220,12 @@ class TextPage(Page):
         """Add lines at the end."""
         self.is_loading = False
         first = len(self.texts)
-        self.texts += [each._replace(body=plain(each.body)) for each in texts]
-        self._bytes += sum(getsizeof(each.body) for each in self.texts[first:])
-        widest = max((len(each.head) for each in self.texts[first:]), default=0)
-        if gone := self._too_many():
-            rows = bisect_left(self._rows, (gone, ""))
-            del self.texts[:gone]
+        self.texts += [text._replace(body=plain(text.body)) for text in texts]
+        self._bytes += sum(getsizeof(text.body) for text in self.texts[first:])
+        widest = max((len(text.head) for text in self.texts[first:]), default=0)
+        if excess := self._count_excess_lines():
+            rows = bisect_left(self._rows, (excess, ""))
+            del self.texts[:excess]
             self.top = max(0, self.top - rows)
             self.lay_out(self._width)
         elif widest > self.head_width:
@@ -234,17 +234,17 @@ class TextPage(Page):
         else:
             self._lay_out_from(first)
 
-    def _too_many(self) -> int:
+    def _count_excess_lines(self) -> int:
         """Return how many of the oldest lines have to go, and count the bytes of the others."""
-        gone = 0
+        excess = 0
         if len(self.texts) > TEXTS_MAX:
-            gone = len(self.texts) - int(TEXTS_MAX * _KEPT)
-            self._bytes -= sum(getsizeof(each.body) for each in self.texts[:gone])
+            excess = len(self.texts) - int(TEXTS_MAX * _TRIM_TO_FRACTION)
+            self._bytes -= sum(getsizeof(text.body) for text in self.texts[:excess])
         if self._bytes > BYTES_MAX:
-            while self._bytes > BYTES_MAX * _KEPT:
-                self._bytes -= getsizeof(self.texts[gone].body)
-                gone += 1
-        return gone
+            while self._bytes > BYTES_MAX * _TRIM_TO_FRACTION:
+                self._bytes -= getsizeof(self.texts[excess].body)
+                excess += 1
+        return excess
 
     def clear(self) -> None:
         """Forget all lines."""

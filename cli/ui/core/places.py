@@ -1,4 +1,4 @@
-"""Where one can be on the screen."""
+"""Identifies the pages of the TUI by their kind and subject."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ class Kind(enum.Enum):
     SECRETS = "secrets"
     """Names of secrets and configs."""
     GRAPHS = "graphs"
-    """What something used in the last hour."""
+    """The resource usage of the last hour."""
     HISTORY = "history"
     DIFF = "diff"
     VALUES = "values"
-    """All that is known of one object, to copy from."""
+    """All fields of one object, to copy from."""
     EXPLAIN = "explain"
     LOGS = "logs"
     HELP = "help"
@@ -53,12 +53,12 @@ TABS: Final[Mapping[Kind, str]] = {
     Kind.VOLUMES: "volumes of all nodes",
     Kind.ROUTES: "host names that lead to services",
 }
-"""The pages that a digit opens, 0 the last one, and what they show."""
+"""The tabs in the order of their digit keys, 0 last, with their descriptions."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A page and what it is about; an empty part means all.
+    """A page's kind and subject; an empty field means all.
 
     Attributes:
         kind: What it shows.

@@ -1,4 +1,4 @@
-"""The state of the screen: pages, what is typed, what is asked; keys in, effects out."""
+"""Holds the TUI's state (page stack, prompt, confirmation), and turns key presses into effects."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ TYPED_MAX = 200  # characters
 
 @dataclass(frozen=True, slots=True)
 class Prompt:
-    """A line that is being typed, for a command.
+    """The input line for a command's argument.
 
     Attributes:
         command: The command.
-        text: The line.
-        is_proposed: Nobody has typed it: the first letter takes its place.
+        text: The text so far.
+        is_proposed: The text is a default, which the first typed character replaces.
     """
 
     command: Command
@@ -42,7 +42,7 @@ class Prompt:
 
 @dataclass(frozen=True, slots=True)
 class Explanation:
-    """Why a service is not as it should be, as the cluster last said it."""
+    """The cluster's latest explanation of why a service is unhealthy."""
 
     service: ServiceKey | None = None
     lines: tuple[str, ...] = ()
@@ -50,20 +50,20 @@ class Explanation:
 
 
 class Session:
-    """All that the screen knows.
+    """The complete state of the TUI.
 
     Attributes:
-        cluster: The cluster.
-        project: The only project that is shown; empty: all are.
-        pages: Where one is, behind all pages that lead there.
-        prompt: What is being typed; None: nothing.
-        question: What waits for a yes or no; None: nothing.
+        cluster: The cluster state.
+        project: The only project shown; empty for all.
+        pages: The page stack; the last one is displayed.
+        prompt: The open input line, if any.
+        question: The open confirmation, if any.
         presses: How many keys were pressed.
-        note: What became of the last command; goes with the next key.
-        is_note_bad: Whether that is a failure.
-        history: What was used lately.
-        use: What is used now.
-        explanation: Of the service that is selected.
+        note: The result of the last command; cleared by the next key.
+        is_note_bad: Whether that is an error.
+        history: The recent resource usage.
+        use: The current resource usage.
+        explanation: The explanation for the selected service.
     """
 
     def __init__(
@@ -81,32 +81,32 @@ class Session:
         self.use: dict[str, Use] = {}
         self.explanation = Explanation()
         first = Kind.SERVICES if project and kind is Kind.PROJECTS else kind
-        self.pages: list[Page] = [_page(Place(first, project=project))]
+        self.pages: list[Page] = [_create_page(Place(first, project=project))]
 
     @property
     def page(self) -> Page:
         """The page that is shown."""
         return self.pages[-1]
 
-    # --- news ---
+    # --- updates ---
 
     def refresh(self) -> None:
-        """List what the cluster has now."""
+        """Update the current page and the usage from the cluster state."""
         shown = self.cluster.shown
         self.use = used(shown.tasks.values(), shown.nodes.values())
         if isinstance(self.page, ListPage) and self.cluster.is_known:
             self.page.learn(shown, self.use)
 
     def sample(self) -> None:
-        """Keep what is used now for the graphs."""
+        """Record the current usage for the graphs."""
         self.history.note(self.use)
 
     def ask(self, question: Question, presses: int) -> None:
-        """Ask a question, unless keys were pressed since: the next one might be a "y" by chance.
+        """Show a confirmation, unless keys were pressed since: the next might be a stray "y".
 
         Args:
-            question: The question.
-            presses: How many keys had been pressed when it was called for.
+            question: The confirmation.
+            presses: The key count when the change was requested.
         """
         if self.presses == presses:
             self.question, self.note = question, ""
@@ -116,11 +116,11 @@ class Session:
             )
 
     def tell(self, note: str, *, is_bad: bool = False) -> None:
-        """Say something at the foot."""
+        """Show a message in the footer."""
         self.note, self.is_note_bad = plain(note), is_bad
 
     def unexplained(self) -> ServiceKey | None:
-        """Return the service whose trouble the selected entry has; None: it has none."""
+        """Return the selected entry's service if it is unhealthy; otherwise None."""
         page = self.page
         selected = page.selected if isinstance(page, ListPage) else None
         value = selected.value if selected else None
@@ -137,8 +137,8 @@ class Session:
     # --- pages ---
 
     def go(self, place: Place, *, is_root: bool = False) -> None:
-        """Open a page behind the present one, or in place of all."""
-        self.pages = [*([] if is_root else self.pages), _page(place)]
+        """Push a page onto the stack, or with `is_root` replace the stack."""
+        self.pages = [*([] if is_root else self.pages), _create_page(place)]
         self.refresh()
 
     def back(self, pages: int = 1) -> None:
@@ -161,17 +161,22 @@ class Session:
         if key == "ctrl+c":
             return Quit()
         if self.question is not None:
-            return self._answer(self.question, key)
+            return self._handle_confirmation_key(self.question, key)
         if self.prompt is not None:
-            return self._type(self.prompt, key)
+            return self._handle_prompt_key(self.prompt, key)
         kind = self.page.place.kind
         command = next(
-            (each for each in COMMANDS if key in each.keys.split() and works_on(each, kind)), None
+            (
+                command
+                for command in COMMANDS
+                if key in command.keys.split() and works_on(command, kind)
+            ),
+            None,
         )
         return None if command is None else self.run(command)
 
     def click(self, line: Line, column: int, *, is_double: bool = False) -> Effect | None:
-        """Select a row, open it with a second click, or do what stands at a place.
+        """Select a row, open it on a double click, or run the command under the pointer.
 
         Args:
             line: The line that was clicked.
@@ -197,10 +202,10 @@ class Session:
     def paste(self, text: str) -> None:
         """Add a text to the line that is typed."""
         if self.prompt is not None:
-            self._add(self.prompt, plain(" ".join(text.split())))
+            self._append_to_prompt(self.prompt, plain(" ".join(text.split())))
 
     def run(self, command: Command, argument: str = "") -> Effect | None:
-        """Carry out a command; one that needs a word more asks for it."""
+        """Run a command; if it needs an argument and has none, open its prompt."""
         if command.asks and not argument:
             proposed = command.begins(self)
             self.prompt = Prompt(command, proposed, is_proposed=bool(proposed))
@@ -208,21 +213,21 @@ class Session:
         return command.act(self, argument)
 
     def run_line(self, line: str) -> Effect | None:
-        """Carry out a command by its name, or the beginning of that, and what follows it."""
+        """Run a command line: a command's name or a prefix of it, then its argument."""
         name, _, argument = line.strip().partition(" ")
-        found = found_by_name(name)
+        matches = found_by_name(name)
         if not name:
             return None
-        if not found:
+        if not matches:
             self.tell(f"There is no command {name!r}; ? lists them all", is_bad=True)
             return None
-        command = found[0]
+        command = matches[0]
         if not works_on(command, self.page.place.kind):
             self.tell(f"{command.name}: not available on this page; see ?", is_bad=True)
             return None
         return self.run(command, argument.strip())
 
-    def _answer(self, question: Question, key: str) -> Effect | None:
+    def _handle_confirmation_key(self, question: Question, key: str) -> Effect | None:
         if key in ("y", "Y"):
             self.question = None
             return Carry(question)
@@ -231,7 +236,7 @@ class Session:
             self.tell("Nothing was changed")
         return None
 
-    def _type(self, prompt: Prompt, key: str) -> Effect | None:
+    def _handle_prompt_key(self, prompt: Prompt, key: str) -> Effect | None:
         """Take a key of a line that is typed."""
         text = prompt.text
         match key:
@@ -243,30 +248,30 @@ class Session:
                 if prompt.command.is_live:
                     prompt.command.act(self, "")
             case "backspace":
-                self._typed(prompt, "" if prompt.is_proposed else text[:-1])
+                self._set_prompt_text(prompt, "" if prompt.is_proposed else text[:-1])
             case "ctrl+u":
-                self._typed(prompt, "")
+                self._set_prompt_text(prompt, "")
             case "ctrl+w":
-                self._typed(prompt, text.rstrip().rpartition(" ")[0])
+                self._set_prompt_text(prompt, text.rstrip().rpartition(" ")[0])
             case "tab" if prompt.command.name == "command" and " " not in text:
-                found = found_by_name(text)
-                self._typed(prompt, f"{found[0].name} " if found else text)
+                matches = found_by_name(text)
+                self._set_prompt_text(prompt, f"{matches[0].name} " if matches else text)
             case _:
                 typed = " " if key == "space" else key
                 if len(typed) == 1:
-                    self._add(prompt, typed)
+                    self._append_to_prompt(prompt, typed)
         return None
 
-    def _add(self, prompt: Prompt, text: str) -> None:
-        self._typed(prompt, text if prompt.is_proposed else prompt.text + text)
+    def _append_to_prompt(self, prompt: Prompt, text: str) -> None:
+        self._set_prompt_text(prompt, text if prompt.is_proposed else prompt.text + text)
 
-    def _typed(self, prompt: Prompt, text: str) -> None:
+    def _set_prompt_text(self, prompt: Prompt, text: str) -> None:
         self.prompt = replace(prompt, text=text[:TYPED_MAX], is_proposed=False)
         if prompt.command.is_live:
             prompt.command.act(self, text)
 
 
-def _page(place: Place) -> Page:
+def _create_page(place: Place) -> Page:
     if place.kind is Kind.GRAPHS:
         return GraphPage(place)
     return TextPage(place) if place.kind in TEXTS else ListPage(place)

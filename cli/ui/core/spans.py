@@ -1,4 +1,4 @@
-"""Lines of a screen: texts of an exact width, each with what it means."""
+"""Defines the TUI's styled text spans and lines, and fits text to terminal widths."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _ESCAPES: Final = re.compile(
 
 
 class Tone(enum.Enum):
-    """What a text means. Colours are the terminal's own, so they suit light and dark ones."""
+    """A semantic text style. Colours are the terminal's own, so they suit any background."""
 
     PLAIN = enum.auto()
     DIM = enum.auto()
@@ -40,16 +40,16 @@ class Tone(enum.Enum):
     KEY = enum.auto()
     """A key that can be pressed."""
     CHOSEN = enum.auto()
-    """The tab or mark that is on."""
+    """The active tab or mark."""
     GOOD = enum.auto()
     PASSING = enum.auto()
-    """Not as it should be, and that is expected to pass."""
+    """A warning: unhealthy, but expected to be temporary."""
     BAD = enum.auto()
     FOUND = enum.auto()
-    """What was searched for."""
+    """A search match."""
     CURSOR = enum.auto()
     FIRST = enum.auto()
-    """This and the next ones tell those apart who write into one log."""
+    """This and the following tones distinguish the sources of log lines."""
     SECOND = enum.auto()
     THIRD = enum.auto()
     FOURTH = enum.auto()
@@ -72,7 +72,7 @@ LOOKS: Final = {
     Tone.THIRD: "green",
     Tone.FOURTH: "blue",
 }
-"""How tones look, in words that Rich knows."""
+"""The Rich style for each tone."""
 _CODES: Final = {
     "bold": 1,
     "dim": 2,
@@ -127,7 +127,7 @@ class Line(NamedTuple):
 
 
 def printed(line: Line, *, is_color: bool) -> str:
-    """Return a line as a terminal takes it."""
+    """Return a line with ANSI escape codes."""
     parts = []
     for at, (text, tone, _) in enumerate(line.spans):
         codes = [_CODES[word] for word in LOOKS[tone].split()]
@@ -138,12 +138,13 @@ def printed(line: Line, *, is_color: bool) -> str:
 
 
 def plain(text: str) -> str:
-    """Return a text in one line, without anything that a terminal would obey."""
+    """Return a text on one line, without escape sequences or control characters."""
     if text.isprintable():
         return text
     shown = _ESCAPES.sub("", text).expandtabs(8)
     return "".join(
-        each if each.isprintable() else " " if each.isspace() else "" for each in shown
+        character if character.isprintable() else " " if character.isspace() else ""
+        for character in shown
     ).rstrip()
 
 

@@ -1,4 +1,4 @@
-"""What tasks, services, projects and nodes use: now, and in the last ten minutes."""
+"""Tracks the CPU and memory usage of tasks, services, projects and nodes for ten minutes."""
 
 from __future__ import annotations
 
@@ -23,52 +23,52 @@ __all__ = [
 Use: TypeAlias = tuple[int, int]
 """Thousandths of a CPU, and bytes of memory."""
 
-SAMPLE_S: Final = 5.0  # as often as schedulers tell it
+SAMPLE_S: Final = 5.0  # as often as schedulers report usage
 SAMPLES_MAX: Final = 120  # 2 KB for each object
 _BARS: Final = "▁▂▃▄▅▆▇█"
 
 
 def task_key(task: Task) -> str:
-    """Return what identifies a task: an update may run two of one slot."""
+    """Return a task's key; its id if it has one, since an update may run two tasks of a slot."""
     slot = task.slot
     return task.task_id or f"{slot.project}/{slot.service}.{slot.slot}"
 
 
 def service_key(project: str, service: str) -> str:
-    """Return what identifies a service."""
+    """Return a service's key."""
     return f"{project}/{service}"
 
 
 def node_key(name: str) -> str:
-    """Return what identifies a node, as events name it; no project is called so."""
+    """Return a node's key, as in event subjects; it cannot collide with a project's name."""
     return f"node {name}"
 
 
 def used(tasks: Iterable[Task], nodes: Iterable[Node]) -> dict[str, Use]:
-    """Return what is used now, by the keys of tasks, services, projects and nodes."""
-    found: dict[str, Use] = {}
+    """Return the current usage by the keys of tasks, services, projects and nodes."""
+    usage_by_key: dict[str, Use] = {}
     for task in tasks:
         usage = task.usage
         if usage is None:
             continue
         cpu, memory = use = (usage.cpu_millis, usage.memory_bytes)
-        found[task_key(task)] = use
+        usage_by_key[task_key(task)] = use
         slot = task.slot
         for key in (slot.project, service_key(slot.project, slot.service)):
-            before = found.get(key, (0, 0))
-            found[key] = (before[0] + cpu, before[1] + memory)
+            before = usage_by_key.get(key, (0, 0))
+            usage_by_key[key] = (before[0] + cpu, before[1] + memory)
     for node in nodes:
         if node.usage is not None:
             use = (node.usage.cpu_millis, node.usage.memory_bytes)
-            found[node_key(node.record.name)] = use
-    return found
+            usage_by_key[node_key(node.record.name)] = use
+    return usage_by_key
 
 
 class UseSamples:
-    """The last samples by key. What is used no more is forgotten."""
+    """The recent usage samples by key; keys that disappear are forgotten."""
 
     def __init__(self) -> None:
-        """Know nothing yet."""
+        """Start without samples."""
         self._samples: dict[str, array[int]] = {}
 
     def note(self, now: Mapping[str, Use]) -> None:

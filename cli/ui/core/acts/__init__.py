@@ -1,1 +1,1 @@
-"""What the commands of the screen do."""
+"""Implements the handlers of the TUI's key commands."""

@@ -1,4 +1,4 @@
-"""Commands that change something, or lend the terminal to a command that does."""
+"""Handles the TUI commands that change the cluster, directly or by running a dray command."""
 
 from __future__ import annotations
 
@@ -59,10 +59,10 @@ def scale(session: Session, text: str) -> Effect | None:
     if not text.isdecimal() or int(text) > REPLICAS_MAX:
         session.tell(f"{text!r} is not a number of replicas", is_bad=True)
         return None
-    if not services or len({each.project for each in services}) > 1:
+    if not services or len({service.project for service in services}) > 1:
         session.tell("Mark services of one project only", is_bad=True)
         return None
-    names = tuple(each.service for each in services)
+    names = tuple(service.service for service in services)
     return Plan(Scale(services[0].project, names, int(text)))
 
 
@@ -70,28 +70,28 @@ def replicas(session: Session) -> str:
     """Return how many replicas the chosen service has."""
     services = services_of(session)
     known = session.cluster.shown.services
-    found = [known.get(service_key(each.project, each.service)) for each in services]
-    numbers = {each.record.spec.mode.replicas for each in found if each}
+    matches = [known.get(service_key(service.project, service.service)) for service in services]
+    numbers = {service.record.spec.mode.replicas for service in matches if service}
     return str(numbers.pop()) if len(numbers) == 1 else ""
 
 
-def _switch(
+def _services_handler(
     make: Callable[[str, tuple[str, ...]], Change],
 ) -> Callable[[Session, str], Effect | None]:
-    """Return what changes services of one project together."""
+    """Return a handler that applies a change to the chosen services of one project."""
 
     def act(session: Session, _: str) -> Effect | None:
         services = services_of(session)
-        if not services or len({each.project for each in services}) > 1:
+        if not services or len({service.project for service in services}) > 1:
             session.tell("Mark services of one project only", is_bad=True)
             return None
-        return Plan(make(services[0].project, tuple(each.service for each in services)))
+        return Plan(make(services[0].project, tuple(service.service for service in services)))
 
     return act
 
 
-stop: Final = _switch(lambda project, services: Scale(project, services, 0))
-start: Final = _switch(Start)
+stop: Final = _services_handler(lambda project, services: Scale(project, services, 0))
+start: Final = _services_handler(Start)
 
 
 def restart(session: Session, _: str) -> Effect | None:
@@ -113,7 +113,7 @@ def revert(session: Session, _: str) -> Effect | None:
 def remove(session: Session, _: str) -> Effect | None:
     """Remove what is chosen: a project, services, images or volumes."""
     page = session.page
-    chosen = [each.value for each in page.chosen] if isinstance(page, ListPage) else []
+    chosen = [entry.value for entry in page.chosen] if isinstance(page, ListPage) else []
     match chosen:
         case []:
             return None
@@ -123,11 +123,11 @@ def remove(session: Session, _: str) -> Effect | None:
             session.tell("Select one project", is_bad=True)
             return None
         case [PlacedImage(), *_]:
-            return Plan(RemoveImages(tuple(each.image.image_id for each in chosen)))
+            return Plan(RemoveImages(tuple(placed.image.image_id for placed in chosen)))
         case [PlacedVolume(), *_]:
             return Plan(RemoveVolumes(tuple(chosen)))
         case _:
-            return _switch(Remove)(session, "")
+            return _services_handler(Remove)(session, "")
 
 
 def prune(_session: Session, _: str) -> Effect:
@@ -145,25 +145,25 @@ def run_now(session: Session, _: str) -> Effect | None:
 
 
 def availability(wanted: Availability) -> Callable[[Session, str], Effect | None]:
-    """Return what asks to drain, pause or activate the chosen nodes."""
+    """Return a handler that drains, pauses or activates the chosen nodes."""
 
     def act(session: Session, _: str) -> Effect | None:
         page = session.page
         chosen = page.chosen if isinstance(page, ListPage) else []
         return (
-            Plan(SetAvailability(tuple(each.name for each in chosen), wanted)) if chosen else None
+            Plan(SetAvailability(tuple(entry.name for entry in chosen), wanted)) if chosen else None
         )
 
     return act
 
 
-def _volume(
+def _volume_handler(
     words: Callable[[str, str], tuple[str, ...]],
 ) -> Callable[[Session, str], Effect | None]:
-    """Return what runs an action of `dray volume` on the selected one.
+    """Return a handler that runs a `dray volume` action on the selected volume.
 
     Args:
-        words: Returns the action and its arguments, from the volume's name and what was typed.
+        words: Builds the action and its arguments from the volume's name and the typed text.
     """
 
     def act(session: Session, text: str) -> Effect | None:
@@ -184,10 +184,10 @@ def _volume(
     return act
 
 
-move_volume: Final = _volume(lambda name, node: ("move", name, node))
-backup_volume: Final = _volume(lambda name, file: ("backup", name, file))
-restore_volume: Final = _volume(lambda name, file: ("restore", file, name))
-copy_files: Final = _volume(lambda _, text: ("cp", *shlex.split(text)))
+move_volume: Final = _volume_handler(lambda name, node: ("move", name, node))
+backup_volume: Final = _volume_handler(lambda name, file: ("backup", name, file))
+restore_volume: Final = _volume_handler(lambda name, file: ("restore", file, name))
+copy_files: Final = _volume_handler(lambda _, text: ("cp", *shlex.split(text)))
 
 
 def label(session: Session, text: str) -> Effect | None:
@@ -208,7 +208,7 @@ def volume_file(session: Session) -> str:
 
 
 def volume_copy(session: Session) -> str:
-    """Return the beginning of a copy out of the selected volume."""
+    """Return the default arguments for copying files out of the selected volume."""
     page = session.page
     selected = page.selected if isinstance(page, ListPage) else None
     return f"{selected.name}:/ ." if selected else ""
@@ -218,7 +218,7 @@ def dray(session: Session, text: str) -> Effect | None:
     """Run a command line of dray."""
     try:
         arguments = tuple(shlex.split(text))
-    except ValueError as error:  # a quotation mark without its other half
+    except ValueError as error:  # an unbalanced quotation mark
         session.tell(f"{text}: {error}", is_bad=True)
         return None
     return Run(arguments) if arguments else None

@@ -1,4 +1,4 @@
-"""What a command is about: the services or the page of what is chosen."""
+"""Resolves the TUI's selected or marked rows to the services or page that a command targets."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 __all__ = ["place_of", "services_of"]
 
-_OF_SLOTS: Final = (Kind.LOGS, Kind.GRAPHS)  # the other pages are about whole services
+_PER_SLOT_PAGES: Final = (Kind.LOGS, Kind.GRAPHS)  # the other pages are about whole services
 
 
 def services_of(session: Session) -> list[ServiceKey]:
@@ -22,43 +22,43 @@ def services_of(session: Session) -> list[ServiceKey]:
     page, place = session.page, session.page.place
     if not isinstance(page, ListPage) or place.kind in (Kind.HISTORY, Kind.DIFF):
         return [ServiceKey(place.project, name) for name in place.services]
-    found: list[ServiceKey] = []
-    for each in page.chosen:
-        match each.value:
+    keys: list[ServiceKey] = []
+    for entry in page.chosen:
+        match entry.value:
             case Task() as task:
-                found.append(task.slot.service_key)
+                keys.append(task.slot.service_key)
             case Job() as job:
-                found.append(ServiceKey(job.project, job.service))
+                keys.append(ServiceKey(job.project, job.service))
             case Service() as service:
-                found.append(ServiceKey(service.record.project, service.record.spec.name))
+                keys.append(ServiceKey(service.record.project, service.record.spec.name))
             case Project() as project:
                 names = session.cluster.shown.services.values()
-                found += [
+                keys += [
                     ServiceKey(project.name, service.record.spec.name)
                     for service in names
                     if service.record.project == project.name
                     and service.record.spec.dray.run is None
                 ]
-    return list(dict.fromkeys(found))
+    return list(dict.fromkeys(keys))
 
 
 def place_of(session: Session, kind: Kind) -> Place | None:
-    """Return the page of a kind about what is chosen; None: it cannot be about all of that."""
+    """Return the page of a kind for the selection; None if the selection spans projects."""
     page, place = session.page, session.page.place
     if not isinstance(page, ListPage) or place.kind in (Kind.HISTORY, Kind.DIFF):
         return Place(kind, place.project, place.services)
-    chosen = [each.value for each in page.chosen]
+    chosen = [entry.value for entry in page.chosen]
     if len(chosen) == 1 and isinstance(chosen[0], Project):
         return Place(kind, chosen[0].name)
     if len(chosen) == 1 and isinstance(chosen[0], Node):
         return Place(kind, node=chosen[0].record.name)
     services = services_of(session)
-    if not services or len({each.project for each in services}) > 1:
+    if not services or len({service.project for service in services}) > 1:
         return None
-    slots = {each.slot.slot for each in chosen if isinstance(each, Task)}
+    slots = {value.slot.slot for value in chosen if isinstance(value, Task)}
     return Place(
         kind,
         services[0].project,
-        tuple(each.service for each in services),
-        tuple(sorted(slots)) if len(services) == 1 and kind in _OF_SLOTS else (),
+        tuple(service.service for service in services),
+        tuple(sorted(slots)) if len(services) == 1 and kind in _PER_SLOT_PAGES else (),
     )

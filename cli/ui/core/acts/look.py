@@ -1,4 +1,4 @@
-"""Commands that look: pages, lists, texts and shells."""
+"""Handles the TUI commands that change nothing: navigation, filters, search, copying and shells."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ __all__ = [
 
 
 def to(kind: Kind) -> Callable[[Session, str], None]:
-    """Return what opens a page about what is chosen."""
+    """Return a handler that opens a page of a kind for the selection."""
 
     def act(session: Session, _: str) -> None:
         place = place_of(session, kind)
@@ -68,18 +68,18 @@ def contents(session: Session, _: str) -> None:
 
 
 def beside(step: int) -> Callable[[Session, str], None]:
-    """Return what opens the next page that has a digit, or the one before."""
+    """Return a handler that switches to the next tab, or the previous one."""
 
     def act(session: Session, _: str) -> None:
-        kinds, here = list(TABS), session.pages[0].place.kind
-        at = kinds.index(here) if here in TABS else -1
+        kinds, current = list(TABS), session.pages[0].place.kind
+        at = kinds.index(current) if current in TABS else -1
         session.go(Place(kinds[(at + step) % len(kinds)], session.project), is_root=True)
 
     return act
 
 
 def root(kind: Kind) -> Callable[[Session, str], None]:
-    """Return what opens a page in place of all others."""
+    """Return a handler that opens a tab, replacing the page stack."""
 
     def act(session: Session, _: str) -> None:
         session.go(Place(kind, session.project), is_root=True)
@@ -88,7 +88,7 @@ def root(kind: Kind) -> Callable[[Session, str], None]:
 
 
 def open_selected(session: Session, _: str) -> Effect | None:
-    """Go one step further into what is selected."""
+    """Drill down into the selected row."""
     page = session.page
     selected = page.selected if isinstance(page, ListPage) else None
     if selected is None:
@@ -132,7 +132,7 @@ def _place_of_subject(subject: str) -> Place:
 
 
 def back(session: Session, argument: str) -> None:
-    """Take away marks, then the filter, then the page."""
+    """Clear the marks, else the filter, else go back one page."""
     page = session.page
     if argument.isdecimal():
         session.back(int(argument))
@@ -147,7 +147,7 @@ def back(session: Session, argument: str) -> None:
 
 
 def move(rows: Callable[[int], int]) -> Callable[[Session, str], None]:
-    """Return what moves by a number of rows that depends on the page's height."""
+    """Return a handler that scrolls by a number of rows computed from the page's height."""
 
     def act(session: Session, _: str) -> None:
         session.page.move(rows(max(1, session.page.height - 1)))
@@ -156,12 +156,12 @@ def move(rows: Callable[[int], int]) -> Callable[[Session, str], None]:
 
 
 def narrow(session: Session, text: str) -> None:
-    """Show only what has these words."""
+    """Set the page's filter."""
     session.page.narrow(text)
 
 
 def wanted(session: Session) -> str:
-    """Return what the filter asks for."""
+    """Return the page's current filter."""
     return session.page.wanted
 
 
@@ -171,13 +171,13 @@ def typed(session: Session, text: str) -> Effect | None:
 
 
 def leave(_session: Session, _: str) -> Effect:
-    """End the screen."""
+    """Quit the TUI."""
     return Quit()
 
 
 def shell(session: Session, _: str) -> Effect | None:
     """Open a shell in the selected task, or in one of the selected service."""
-    from dray.views import TaskTarget  # takes as long as all of this module
+    from dray.views import TaskTarget  # a slow import
 
     page = session.page
     selected = page.selected if isinstance(page, ListPage) else None
@@ -236,15 +236,17 @@ def sort(session: Session, title: str) -> None:
     page = session.page
     assert isinstance(page, ListPage)
     titles = [column.title.lower() for column in page.columns]
-    found = next((at for at, each in enumerate(titles) if each.startswith(title.lower())), None)
-    if found is None:
+    column_index = next(
+        (at for at, heading in enumerate(titles) if heading.startswith(title.lower())), None
+    )
+    if column_index is None:
         session.tell(f"There is no column {title!r}: {', '.join(titles)}", is_bad=True)
     else:
-        page.sort(found)
+        page.sort(column_index)
 
 
 def sort_beside(step: int) -> Callable[[Session, str], None]:
-    """Return what sorts by a column to the right, or to the left."""
+    """Return a handler that sorts by the column to the right, or to the left."""
 
     def act(session: Session, _: str) -> None:
         page = session.page
@@ -255,7 +257,7 @@ def sort_beside(step: int) -> Callable[[Session, str], None]:
 
 
 def fold(session: Session, _: str) -> None:
-    """Fold long lines, or cut them."""
+    """Toggle between wrapping and truncating long lines."""
     page = session.page
     assert isinstance(page, TextPage)
     page.is_folded = not page.is_folded
@@ -263,7 +265,7 @@ def fold(session: Session, _: str) -> None:
 
 
 def times(session: Session, _: str) -> None:
-    """Show when lines were written, or hide it."""
+    """Toggle the timestamps of log lines."""
     page = session.page
     assert isinstance(page, TextPage)
     page.has_times = not page.has_times
@@ -280,7 +282,7 @@ def since(session: Session, text: str) -> None:
 
 
 def find(session: Session, text: str) -> None:
-    """Go to the last place that has a text."""
+    """Jump to the last match of a text."""
     page = session.page
     assert isinstance(page, TextPage)
     page.searched = text
@@ -289,13 +291,13 @@ def find(session: Session, text: str) -> None:
 
 
 def searched(session: Session) -> str:
-    """Return what was looked for last."""
+    """Return the last search text."""
     page = session.page
     return page.searched if isinstance(page, TextPage) else ""
 
 
 def find_next(step: int) -> Callable[[Session, str], None]:
-    """Return what goes to the next place, or to the one before."""
+    """Return a handler that jumps to the next match, or the previous one."""
 
     def act(session: Session, _: str) -> None:
         page = session.page
@@ -313,6 +315,6 @@ def save(session: Session, path: str) -> Effect | None:
 
 
 def file_name(session: Session) -> str:
-    """Return a name for that file."""
+    """Return a default file name for saving the page."""
     place = session.page.place
     return f"{place.subject.replace('/', '-').replace(', ', '-') or place.kind.value}.log"
