@@ -58,6 +58,7 @@ from dray.scheduler.planning.reconcile.limits.disruption_budget import held_back
 from dray.scheduler.planning.reconcile.limits.room_at_most import FEW, room_at_most
 from dray.scheduler.planning.reconcile.limits.scale_down import find_stand_ins
 from dray.scheduler.planning.reconcile.limits.singletons import waits_of_singleton
+from dray.scheduler.planning.reconcile.paused_updates import find_fallback
 from dray.scheduler.planning.reconcile.rollback_target import with_served_origin
 from dray.scheduler.planning.reconcile.slots import Slot, WellSlots, end_all, first_task, plan_slot
 from dray.scheduler.planning.rollout import GOING, RolloutStep, SlotView, advance, target_of
@@ -274,7 +275,12 @@ def _plan_running(
         plan.notes.append(Note(subject_of(key), awaits))
     elif awaits and not is_back and step.verdict is not None:  # new slots get the old revision
         before = before or situation.snapshot.service_revision(key, step.verdict.from_revision)
-    kept = _kept_revisions(situation, key, step, views, before)
+    fallback = find_fallback(situation, key, step, views)
+    plan.ends += end_all(
+        situation, fallback.failed, ActionReason.ROLLED_BACK, is_singleton=base.is_singleton
+    )
+    held = fallback.without_failed(held)
+    kept = _kept_revisions(situation, key, step, views, before) | fallback.revisions
     _plan_slots(situation, record, base, wanted, plan, step.target, kept, held, is_open=is_open)
 
 

@@ -33,7 +33,7 @@ from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.snapshot import VolumeKey
 
-__all__ = ["Slot", "WellSlots", "end_all", "first_task", "plan_slot"]
+__all__ = ["Slot", "WellSlots", "end_all", "first_task", "must_leave_node", "plan_slot"]
 
 _PLANNED = frozenset(
     {ActionReason.NODE_DRAINED, ActionReason.NODE_ISOLATED, ActionReason.REBALANCED}
@@ -195,6 +195,14 @@ def end_all(
         elif not task.stop:
             ends.append(StopTask(task.slot, task.task_id, item.node_id, reason))
     return ends
+
+
+def must_leave_node(situation: Situation, item: AssignedTask) -> bool:
+    """Return whether a task's node is a reason to replace it, whatever its revision."""
+    task = item.task
+    record = situation.snapshot.service_revision(task.slot.service_key, task.service_revision)
+    slot = Slot(task.slot, task.service_revision, record.spec if record else None)
+    return _reason_to_move(situation, slot, item) is not None
 
 
 def _does_other_work(situation: Situation, slot: Slot, item: AssignedTask) -> bool:

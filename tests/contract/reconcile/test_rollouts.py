@@ -369,3 +369,31 @@ def test_a_lost_node_does_not_bring_the_new_revision_early() -> None:
         if isinstance(action, MoveTask) and action.slot.slot == 3
     ]
     assert [(move.service_revision, move.reason) for move in moves] == [(1, ActionReason.NODE_DOWN)]
+
+
+@pytest.mark.parametrize("how", ["drained", "down"])
+@pytest.mark.parametrize(
+    ("order", "revision"),
+    [(UpdateOrder.START_FIRST, 1), (UpdateOrder.START_FIRST, 2), (UpdateOrder.STOP_FIRST, 2)],
+)
+def test_a_paused_update_replaces_tasks_with_the_revision_that_serves(
+    order: UpdateOrder, revision: int, how: str
+) -> None:
+    """The node of the failed slot's old or new task is drained or lost; the update stays paused."""
+    world = a_rollout(2, UpdatePolicy(order=order))
+    fail_new(world)
+    node = next(
+        number
+        for number, tasks in world.tasks.items()
+        if any((task.slot.slot, task.service_revision) == (1, revision) for task in tasks)
+    )
+    if how == "drained":
+        world.drained.add(node)
+    else:
+        world.conditions[node] = NodeCondition.DOWN
+    fail_new(world)
+    assert not world.tasks[node]
+    tasks = sorted((task.slot.slot, task.service_revision) for task in world.all_tasks())
+    assert tasks == [(1, 1), (2, 1)]
+    (rollout,) = [v for v in world.stored.values() if isinstance(v, RolloutVerdict)]
+    assert rollout.state is RolloutState.PAUSED
