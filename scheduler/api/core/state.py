@@ -47,6 +47,7 @@ from dray.scheduler.api.core.stuck_runs import stuck_runs
 from dray.scheduler.api.core.task_warnings import crash_warning, node_warning, why_outdated
 from dray.scheduler.planning.reconcile import AssignedTask, NodeObservation, TaskIndex
 from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
+from dray.scheduler.planning.reconcile.failover import FAILOVER_DELAY
 from dray.scheduler.store.core.keys import node_key, project_key, service_key
 from dray.scheduler.store.core.records import JobVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -389,7 +390,7 @@ class State:
         unpublished, is_published = self._unpublished(key)
         stuck = stuck_runs(self.snapshot, record, self.tasks_of, self.now_unix_s)
         others = (*drain_blockers(self.snapshot, self.memory, tasks), *unpublished, *stuck)
-        others += self._lost_volumes(key, tasks)
+        problems = (*self._node_waits(key, tasks), *self._problems(tasks), *others)
         return Service(
             record,
             _counts((task.state, task.is_crash_looping, task.observed) for task in tasks),
@@ -397,15 +398,16 @@ class State:
             # A rollout may be rolled back until the leader has completed it.
             converged_unix_s <= self.now_unix_s and not is_rolling and is_published,
             rollout,
-            (*self._problems(tasks), *others, *self._uncertified(record))[:PROBLEMS_MAX],
+            (*problems, *self._uncertified(record))[:PROBLEMS_MAX],
             converged_unix_s if is_watched else 0.0,
             0 if is_rolling else self._failed(key, tasks),
         )
 
-    def _lost_volumes(self, key: ServiceKey, tasks: list[Task]) -> tuple[str, ...]:
-        """Return the leader's advice for tasks that wait on a lost node for their volumes."""
+    def _node_waits(self, key: ServiceKey, tasks: list[Task]) -> tuple[str, ...]:
+        """Return the leader's note on tasks that wait for a lost node: its volumes, or a delay."""
         note = self.memory.notes.get(f"{key.project}/{key.service}", "") if self.memory else ""
-        is_waiting = RECOVER_COMMAND in note and any(t.state is SlotState.UNKNOWN for t in tasks)
+        is_about_node = RECOVER_COMMAND in note or FAILOVER_DELAY in note
+        is_waiting = is_about_node and any(task.state is SlotState.UNKNOWN for task in tasks)
         return (note,) if is_waiting else ()
 
     def _problems(self, tasks: list[Task]) -> list[str]:

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from typing import Final
 
 from dray.model import JOB_KINDS, AttemptState, Health, RestartCondition, ServiceKey, ServiceSpec
 from dray.scheduler.planning.reconcile.inputs.situation import Situation
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
-__all__ = ["describe_failover_delays", "is_stuck"]
+__all__ = ["FAILOVER_DELAY", "describe_failover_delays", "is_stuck"]
+
+FAILOVER_DELAY: Final = "(failover delay)"  # ends each note about one
 
 
 def is_stuck(situation: Situation, spec: ServiceSpec, item: AssignedTask) -> bool:
@@ -40,5 +43,5 @@ def describe_failover_delays(situation: Situation, service: ServiceKey) -> Itera
             due = datetime.fromtimestamp(due_unix_s, UTC)
             yield (
                 f"node {situation.node_name(node_id)} is down; its tasks are not replaced before "
-                f"{due:%H:%M:%S} UTC (failover delay)"
+                f"{due:%H:%M:%S} UTC {FAILOVER_DELAY}"
             )

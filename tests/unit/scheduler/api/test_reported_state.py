@@ -27,6 +27,7 @@ from dray.model import (
     PlacementConstraint,
     RestartCondition,
     RestartPolicy,
+    ServiceExtensions,
     ServiceSpec,
 )
 from dray.node.agent.core import task as machine
@@ -40,12 +41,15 @@ from dray.scheduler.planning.reconcile import (
     Observed,
     StopTask,
     TaskIndex,
+    reconcile,
 )
 from dray.scheduler.planning.round.replaced_tasks import PER_SLOT_MAX, ReplacedTasks
 from dray.scheduler.planning.round.steps import Drop, Step, Stop
 from dray.scheduler.planning.round.task_troubles import TaskTroubles
+from dray.scheduler.store.core.records import NodeVerdict
 from dray.views import ExplainServiceResponse, ObjectChange, Service
 from tests.builders import (
+    CountingIds,
     a_key,
     a_record,
     a_service,
@@ -267,3 +271,16 @@ def test_history_has_earlier_containers_and_replaced_tasks() -> None:
     assert rows[1]["task_id"] == task_id(19)
     replaced.note(a_snapshot(), Observed(), [], worker.now_s)
     assert replaced.by_service == {}
+
+
+def test_a_service_says_that_it_waits_for_its_failover_delay() -> None:
+    """An update waits for it too, so `up` must name it."""
+    worker = Worker(a_service(dray=ServiceExtensions(failover_delay_s=600.0)))
+    worker.node = replace(worker.node, condition=NodeCondition.DOWN, since_unix_s=worker.now_s)
+    state = worker.state()
+    verdicts = {node_id(1): NodeVerdict(node_id(1), worker.now_s)}
+    snapshot = replace(state.snapshot, node_verdicts=verdicts)
+    (note,) = reconcile(snapshot, state.memory.observed, worker.now_s, CountingIds()).notes
+    memory = replace(state.memory, notes={note.subject: note.message})
+    problems = replace(state, memory=memory).service(worker.record).problems
+    assert "not replaced before" in problems[0]  # `up` prints the first one while it waits
