@@ -34,6 +34,10 @@ class ExecSession:
     def __init__(self, call: Any, core: ClientCore) -> None:
         self._call = call
         self._core = core
+        self._replies = _read_replies(call, core)
+        self._accepting = asyncio.Lock()
+        self._is_answered = False
+        self._refusal: DrayError | None = None
 
     async def send(self, message: views.ExecInput) -> None:
         """Send input, EOF, a terminal size or a signal; waits under backpressure.
@@ -42,6 +46,7 @@ class ExecSession:
             DrayError: The command has ended, or was refused.
         """
         sent = to_proto(message, stream_pb2.ExecInput)
+        await self._wait_accepted()
         await _write_message(self._call, cluster_pb2.ExecRequest(input=sent), self._core)
 
     async def output(self) -> AsyncIterator[views.ExecOutput]:
@@ -50,14 +55,38 @@ class ExecSession:
         Raises:
             DrayError: It could not be run, or the connection was lost and its outcome is unknown.
         """
+        await self._wait_accepted()
         is_ended = False
-        async for reply in _read_replies(self._call, self._core):
-            if reply.HasField("output"):
-                output = from_proto(reply.output, views.ExecOutput)
-                is_ended = output.exit_code is not None
-                yield output
+        try:
+            async for reply in self._replies:
+                if reply.HasField("output"):
+                    output = from_proto(reply.output, views.ExecOutput)
+                    is_ended = output.exit_code is not None
+                    yield output
+        except DrayError:
+            if not is_ended:  # otherwise input has only crossed the end of the call
+                raise
         if not is_ended:
             raise PeerMisbehaved("the command's stream ended without an exit code")
+
+    async def _wait_accepted(self) -> None:
+        """Wait for the first response, which has only a header.
+
+        gRPC replaces the status of a call with INTERNAL if a write crosses its end, so input that
+        is sent earlier could hide a refusal.
+
+        Raises:
+            DrayError: The command was refused.
+        """
+        async with self._accepting:
+            if not self._is_answered:
+                self._is_answered = True
+                try:
+                    await anext(self._replies, None)
+                except DrayError as error:
+                    self._refusal = error
+        if self._refusal is not None:
+            raise self._refusal
 
 
 class StreamCalls(ClientCore):
@@ -398,7 +427,7 @@ async def _write_message(call: Any, message: Any, core: ClientCore) -> None:
         await call.write(message)
     except grpc.aio.AioRpcError as failure:
         raise dray_error(failure, core.channels.host) from failure
-    except grpc.aio.UsageError as misuse:
+    except (grpc.aio.UsageError, asyncio.InvalidStateError) as misuse:
         raise Unavailable("the call has ended", retryable=False) from misuse
 
 

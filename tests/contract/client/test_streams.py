@@ -12,7 +12,7 @@ import pytest
 
 import dray.client.streams
 from dray.addresses import HostPort
-from dray.client import Client, SyncClient
+from dray.client import Client, ExecSession, SyncClient
 from dray.errors import (
     DrayError,
     FailedPrecondition,
@@ -542,3 +542,20 @@ async def test_a_connection_is_carried_both_ways(asked: int) -> None:
             [piece async for piece in client.forward_port(place, request())]
         with pytest.raises(InvalidRequest, match="from 1 to 65535"):
             [piece async for piece in client.forward_port(PortTarget(WEB, 0), request())]
+
+
+@pytest.mark.parametrize("asked", [0, 1])
+async def test_input_does_not_hide_why_a_command_was_refused(asked: int) -> None:
+    """In gRPC, a write that crosses the end of a call replaces its status with INTERNAL."""
+
+    async def write_forever(session: ExecSession) -> None:
+        while True:
+            await session.send(ExecInput(stdin=b"x"))
+
+    async with cluster(2) as made, made.client(made.schedulers[asked]) as client:
+        for _ in range(10):
+            async with client.exec(ExecStart(WEB, ("ls",), stdin=True)) as session:
+                errors = await asyncio.gather(
+                    write_forever(session), anext(session.output()), return_exceptions=True
+                )
+            assert [type(error) for error in errors] == [NotFound, NotFound]
