@@ -194,19 +194,34 @@ class Calls:
             if call.needs_leader:
                 raise self._not_leader(leader)
             return None
-        reply_type: type[Message] = getattr(cluster_pb2, f"{call.method}Response")
+        try:
+            return await self.ask_leader(call.method, request, call.forward_s, leader)
+        except DrayError as error:
+            if error.retryable and not call.needs_leader:
+                return None
+            raise
+
+    async def ask_leader(
+        self, method: str, request: Any, timeout_s: float, leader: LeaderInfo | None = None
+    ) -> Message:
+        """Return the leader's response to a unary call, made in the name of the request's caller.
+
+        Raises:
+            DrayError: No other scheduler leads, or the leader refused or did not respond.
+        """
+        leader = leader or self._environment.leader_elsewhere()
+        if leader is None:
+            raise NotLeader("there is no leader to ask", hint="try again in a moment")
+        reply_type: type[Message] = getattr(cluster_pb2, f"{method}Response")
         open_call: Any = self.channel(leader.address).unary_unary(
-            _SERVICE + call.method,
+            _SERVICE + method,
             request_serializer=_serialized,
             response_deserializer=reply_type.FromString,
         )
         try:
-            reply: Message = await open_call(self.forwarded(request), timeout=call.forward_s)
+            reply: Message = await open_call(self.forwarded(request), timeout=timeout_s)
         except grpc.aio.AioRpcError as failure:
-            error = leader_error(failure)
-            if error.retryable and not call.needs_leader:
-                return None
-            raise error from failure
+            raise leader_error(failure) from failure
         return reply
 
     def forwarded(self, request: Any) -> Any:

@@ -44,7 +44,7 @@ class ClusterService:
         self._calls = Calls(environment, states, channel_to)
         reads = Reads(environment, states)
         previews = Previews(environment)
-        writes = Writes(environment, states, commits, previews)
+        writes = Writes(environment, states, commits, previews, self._calls)
         self._large = LargeProjects(environment, states, self._calls, reads, writes)
         admission = Admission(environment, states, writes)
         self._unary = (

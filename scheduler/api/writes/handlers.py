@@ -29,10 +29,12 @@ from dray.model import (
     Taint,
 )
 from dray.names import ID_BYTES, RequestId, TaskId, id_text
+from dray.scheduler.api.calls import Calls
 from dray.scheduler.api.contents import Contents
 from dray.scheduler.api.context import Answer, Environment, States
 from dray.scheduler.api.core.lookup import find_node, services_of
 from dray.scheduler.api.core.outcomes import observed_outcome
+from dray.scheduler.api.core.state import State
 from dray.scheduler.api.reads.preview import Previews
 from dray.scheduler.api.writes.commit import Commits, Intent, Outcome
 from dray.scheduler.api.writes.core import projects, runs
@@ -46,6 +48,7 @@ from dray.scheduler.api.writes.core.rules.contents import contents_of
 from dray.scheduler.api.writes.core.rules.scaled import scale_notes
 from dray.scheduler.api.writes.core.volume_moves import move_volume
 from dray.scheduler.api.writes.core.volume_recovery import recover_volume, recovery_notes
+from dray.scheduler.api.writes.leader_reports import with_leader_reports
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Orphan, RemoveOrphansResponse, RunOptions
 
@@ -67,10 +70,16 @@ class Writes:
     """The writing calls of one scheduler."""
 
     def __init__(
-        self, environment: Environment, states: States, commits: Commits, previews: Previews
+        self,
+        environment: Environment,
+        states: States,
+        commits: Commits,
+        previews: Previews,
+        calls: Calls,
     ) -> None:
         """Write through `commits`; plan without writing by `previews`."""
         self._previews = previews
+        self._calls = calls
         self._environment = environment
         self._states = states
         self._commits = commits
@@ -300,7 +309,9 @@ class Writes:
         snapshot = self._environment.mirror.snapshot
         with contextlib.suppress(NotFound):  # the call is repeated
             name = find_node(snapshot, request.node).name
-            draft_of(snapshot, self._call(request))  # refused for another reason
+            draft_of(
+                snapshot, self._call(request, self._states.current())
+            )  # refused for another reason
             await remove(name)
 
     async def remove_orphans(self, request: cluster_pb2.RemoveOrphansRequest) -> Answer:
@@ -359,7 +370,8 @@ class Writes:
             intent: What makes the call one that may be repeated; None: the request as it is.
             is_large: Draft in a thread: the event loop also answers nodes' pings.
         """
-        call = self._call(request)
+        state = await with_leader_reports(self._calls, self._states.current(), request)
+        call = self._call(request, state)
 
         def draft(snapshot: Snapshot) -> Draft:
             return draft_of(snapshot, call)
@@ -370,11 +382,10 @@ class Writes:
         intent = intent or Intent.of(call.request_id, request)
         return await self._answer(await self._commits.write(intent, draft, is_large=is_large))
 
-    def _call(self, request: Any) -> Call:
+    def _call(self, request: Any, state: State) -> Call:
         """Return what a write is made with."""
         options = request.write
         if_revision = options.if_revision if options.HasField("if_revision") else None
-        state = self._states.current()
 
         def in_use(key: ServiceKey) -> set[int]:
             return {each.task.service_revision for each in state.index.of_service(key)}

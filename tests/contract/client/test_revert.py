@@ -232,3 +232,21 @@ async def test_a_revert_that_would_change_nothing_is_refused() -> None:
         await deploy(made, client, release("1", secret=b"b"))
         with pytest.raises(FailedPrecondition, match="would change nothing"):
             await client.revert_project("shop")
+
+
+async def test_a_follower_marks_a_failed_first_revision_too() -> None:
+    """No rollout records that failure: only the leader has the reports of the tasks."""
+    async with cluster(2) as made, made.client(made.schedulers[1]) as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release("bad"), works=False)
+        await deploy(made, client, release("2"))
+        assert (await client.list_revisions("shop", "web")).revisions[1].outcome is FAILED
+
+
+async def test_a_follower_retries_a_failed_service_too() -> None:
+    """An unchanged apply replaces a task that has failed for good, whichever scheduler gets it."""
+    async with cluster(2) as made, made.client(made.schedulers[1]) as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release("1"), works=False)
+        (change,) = (await client.apply_project(release("1"))).services
+        assert change.kind is ChangeKind.REPLACED

@@ -1,0 +1,52 @@
+"""Fetches the leader's reports of a project's tasks for a write that a follower handles.
+
+A write records whether the revision that it replaces has served, and an apply retries what has
+failed. Both depend on reports that only the leader has. If it does not respond in time, the write
+proceeds on stored state alone.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import replace
+from typing import Any, Final
+
+from dray.api.v1 import cluster_pb2
+from dray.convert import from_proto
+from dray.errors import DrayError
+from dray.scheduler.api.calls import Calls, project_of
+from dray.scheduler.api.core.interfaces import LeaderMemory
+from dray.scheduler.api.core.state import State
+from dray.scheduler.planning.reconcile import Observed
+from dray.views import ListTasksResponse
+
+__all__ = ["with_leader_reports"]
+
+TIMEOUT_S: Final = 1.0  # added to a write while the leader hangs
+TASKS_MAX: Final = 500  # of a project: one page, decoded on the event loop
+_REVISING: Final = (
+    cluster_pb2.ApplyProjectRequest,
+    cluster_pb2.RestartServicesRequest,
+    cluster_pb2.RevertProjectRequest,
+    cluster_pb2.RevertServiceRequest,
+    cluster_pb2.ScaleServicesRequest,
+)
+
+
+async def with_leader_reports(calls: Calls, state: State, request: Any) -> State:
+    """Return `state` with the reports of the request's project, if the write needs them."""
+    if state.memory is not None or not isinstance(request, _REVISING):
+        return state
+    project = project_of(request)
+    keys = state.keys_of(project) if project else ()
+    if not 0 < sum(len(state.index.of_service(key)) for key in keys) <= TASKS_MAX:
+        return state
+    query = cluster_pb2.ListTasksRequest(header=request.header, project=project)
+    with contextlib.suppress(DrayError):
+        message = await calls.ask_leader("ListTasks", query, TIMEOUT_S)
+        response = from_proto(message, ListTasksResponse)
+        if response.header.is_observed and not response.next_page_token:
+            reports = (task.observed for task in response.tasks if task.observed is not None)
+            attempts = {report.task_id: report for report in reports}
+            return replace(state, memory=LeaderMemory(Observed(attempts=attempts)))
+    return state
