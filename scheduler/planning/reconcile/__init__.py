@@ -1,4 +1,4 @@
-"""Reconciling: a pure function from the state of the cluster to the plan of what must change."""
+"""The reconciler: a pure function from desired and observed state to a plan of changes."""
 
 from dray.scheduler.planning.reconcile.actions import (
     Action,

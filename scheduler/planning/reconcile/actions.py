@@ -1,4 +1,8 @@
-"""The actions, verdicts and notes that a plan consists of."""
+"""Defines the reconciler's output: task actions, changes to stored verdicts, and notes for users.
+
+A *verdict* is a conclusion of the leader that is stored so that it survives a failover, such as a
+job's result or a rollout's state.
+"""
 
 from __future__ import annotations
 
@@ -97,7 +101,7 @@ class CreateTask:
 
 @dataclass(frozen=True, slots=True)
 class StopTask:
-    """Tell a node to end a task, which stays in the assignment until its end was reported."""
+    """Tell a node to stop a task, which stays assigned until the node reports that it stopped."""
 
     slot: SlotKey
     task_id: TaskId
@@ -144,9 +148,9 @@ class MoveTask:
 
 @dataclass(frozen=True, slots=True)
 class ForgetTask:
-    """Remove a task from its node's assignment: its end was reported, or its node is down.
+    """Remove a task from its node's assignment: it has exited, or its node is down.
 
-    A node that returns ends all tasks that are not assigned to it.
+    A node that returns stops all tasks that are not assigned to it.
     """
 
     slot: SlotKey
@@ -207,7 +211,7 @@ class RunPut:
 
 @dataclass(frozen=True, slots=True)
 class RunDrop:
-    """Delete a run of a job that is over."""
+    """Delete a finished run of a job."""
 
     record: ServiceRecord
     reason: str
@@ -216,7 +220,7 @@ class RunDrop:
 VerdictChange: TypeAlias = (
     VerdictPut | VerdictDrop | AssignmentDrop | ProjectDrop | RunPut | RunDrop
 )
-"""The writes of a plan beside assignments. Fenced like all of the leader's writes."""
+"""A plan's writes other than assignments. Fenced like all of the leader's writes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -250,14 +254,14 @@ class Plan:
 
     Attributes:
         base_revision: Revision of the snapshot that it was made from.
-        actions: Changes of tasks, stops first, so that new tasks can use their room.
-        verdicts: Changes of verdicts, at most one per key. They do not depend on the actions: an
+        actions: Changes to tasks, stops first, so that new tasks can use the freed capacity.
+        verdicts: Changes to verdicts, at most one per key. They do not depend on the actions: an
             action that needs a verdict is planned after the verdict was stored.
         notes: Remarks for users.
         removals: Volumes to remove with their project.
         wake_at_unix_s: When the next round is due even if nothing happens, or None.
         failures: Projects that could not be planned.
-        timed: The projects that are due at such a time; with an empty name all of the plan are.
+        timed: The projects that requested a wake-up time; an empty name means all planned ones.
     """
 
     base_revision: StoreRevision

@@ -1,8 +1,9 @@
-"""Handles stored values that cannot be read: they exist, and their content is unknown.
+"""Finds the projects and nodes with corrupt stored records, so that planning leaves them alone.
 
-- A project with such a value is left as it runs. Planned without it, a service would look removed.
-- A node whose assignment is such a value gets nothing new, so that it is not overwritten. Any slot
-  that seems to have no task may have it there, unless its service is younger than the value.
+- A project with an unreadable record keeps running unchanged. Planned without that record, a
+  service would look removed.
+- A node with an unreadable assignment gets no new tasks, so that it is not overwritten. Any slot
+  that seems empty may have a task there, unless its service is newer than that record.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["Damage", "damage_of", "has_damaged_assignment", "told_of"]
 
-_OF_PROJECTS: Final = frozenset(
+_PROJECT_KINDS: Final = frozenset(
     {
         Kind.PROJECT,
         Kind.SERVICE,
@@ -54,25 +55,29 @@ class Damage:
         since = snapshot.mod_revisions.get(service_key(service), StoreRevision(0))
         is_first = record is not None and record.revision == 1
         return next(
-            (node_id for node_id, at in self.assignments.items() if not (is_first and since > at)),
+            (
+                node_id
+                for node_id, revision in self.assignments.items()
+                if not (is_first and since > revision)
+            ),
             None,
         )
 
 
-_NONE: Final = Damage()
+_NO_DAMAGE: Final = Damage()
 
 
 def damage_of(snapshot: Snapshot) -> Damage:
     """Return the projects and nodes with unreadable values."""
     if not snapshot.damaged:
-        return _NONE
+        return _NO_DAMAGE
     projects: dict[str, str] = {}
     assignments: dict[NodeId, StoreRevision] = {}
     for name in sorted(snapshot.damaged):
         key = parse_key(name)
         if key is None:
             continue
-        if key.kind in _OF_PROJECTS:
+        if key.kind in _PROJECT_KINDS:
             projects.setdefault(key.parts[0], name)
         elif key.kind is Kind.ASSIGNMENT:
             assignments[NodeId(key.parts[0])] = snapshot.mod_revisions.get(name, StoreRevision(0))

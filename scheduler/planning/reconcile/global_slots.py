@@ -1,9 +1,8 @@
-"""Global services: assigns their slots to nodes, and decides which tasks may end.
+"""Maps the slots of global services to nodes, and decides which of their tasks may stop.
 
-The newest revision decides, with two exceptions. After an update has stopped, nodes without a task
-get the revision from before it. And a revision that runs on fewer nodes ends the tasks on the
-others only after it has run well, because otherwise a failing one would have removed them for
-nothing.
+The newest revision decides, with two exceptions. After an update has paused, nodes without a task
+get the previous revision. And a revision that runs on fewer nodes stops the tasks on the others
+only once it has proved healthy; otherwise a failing revision would have removed them for nothing.
 
 A task on a node that is down stays assigned for a while, since no other node could replace it.
 """
@@ -48,8 +47,8 @@ def homes_of(
         has_task = any(
             item.node_id == node_id and not item.task.stop for item in held.get(number, [])
         )
-        next_one = record if has_task or before is None else before
-        if _is_home(situation, next_one, node_id, has_task=has_task):
+        revision = record if has_task or before is None else before
+        if _should_have_task(situation, revision, node_id, has_task=has_task):
             homes[number] = node_id
     return homes
 
@@ -61,17 +60,17 @@ def numbers_of_nodes(situation: Situation) -> set[int]:
     return {subnet_number(range_cidr, node.subnet) + 1 for node in nodes}
 
 
-def _is_home(
+def _should_have_task(
     situation: Situation, record: ServiceRecord, node_id: NodeId, *, has_task: bool
 ) -> bool:
     """Return whether a node should have a task; an unknown node keeps what it has."""
     if situation.is_down(node_id) or situation.is_drained(node_id):
         return False
-    seen = situation.node(node_id)
-    if seen is None or seen.info is None:
+    observed = situation.node(node_id)
+    if observed is None or observed.info is None:
         return has_task
     node = situation.snapshot.nodes[node_id]
-    if not suits(record.spec, node, seen.info, has_task=has_task):
+    if not suits(record.spec, node, observed.info, has_task=has_task):
         return False
     return has_task or situation.accepts_new(node_id)
 
@@ -128,5 +127,5 @@ def outlasts_update(situation: Situation, runs: ServiceRecord, item: AssignedTas
         and not situation.has_reported_end(item)
         and not situation.same_work(key, own.revision, runs.revision)
         and situation.is_registered(item.node_id)
-        and _is_home(situation, own, item.node_id, has_task=True)
+        and _should_have_task(situation, own, item.node_id, has_task=True)
     )

@@ -1,8 +1,8 @@
-"""Plans jobs that run by the clock or by hand, and their runs.
+"""Reconciles scheduled and on-demand jobs, and their runs.
 
-Such a job has no tasks of its own. When a tick is due, its run is stored as a service, which is
-planned like any other job; when that is over, the service goes and a `RunVerdict` stays. A run
-tells its tick: if only a part of a plan was committed, no tick runs twice.
+Such a job has no tasks of its own. When a scheduled time (*tick*) is due, a run is stored as a
+service and planned like any other job. When it finishes, the service is deleted and a `RunVerdict`
+is kept. A run records its tick, so no tick runs twice even if a plan is only partly committed.
 """
 
 from __future__ import annotations
@@ -51,15 +51,15 @@ from dray.scheduler.store.core.records import CronVerdict, JobVerdict, RunVerdic
 __all__ = ["RUNS_KEPT", "plan_clock", "plan_run"]
 
 RUNS_KEPT: Final = 10  # verdicts of each job
-SETTLED_S: Final = 600.0  # after its election a leader's machine has the right time
+SETTLED_S: Final = 600.0  # this long after an election, the leader's clock is trusted
 STOPPED_EXIT_CODE: Final = 143  # as of a process that ends by SIGTERM
-_NODES_MAX: Final = 100  # that are remembered to have a run's output
-_REPLACED: Final = "replaced by the next run"
-_CORRECTED: Final = "it made no progress, and the job has changed"
-_REMOVED: Final = "its job was removed"
+_NODES_MAX: Final = 100  # nodes that are recorded as having a run's logs
+_REPLACED_REASON: Final = "replaced by the next run"
+_SUPERSEDED_REASON: Final = "it made no progress, and the job has changed"
+_REMOVED_REASON: Final = "its job was removed"
 
 
-# ---- by the clock
+# ---- scheduled jobs
 
 
 def plan_clock(situation: Situation, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
@@ -91,23 +91,23 @@ def _plan_ticks(
     """Decide what is due. A schedule is counted from when it was applied."""
     dray, now_unix_s = record.spec.dray, situation.now_unix_s
     schedule = Schedule.of(dray.schedule, dray.schedule_timezone)
-    told = f"{dray.schedule} {dray.schedule_timezone}".strip()
+    schedule_text = f"{dray.schedule} {dray.schedule_timezone}".strip()
     stored = situation.snapshot.cron_verdicts.get(key)
-    if stored is None or stored.schedule != told:
-        known = CronVerdict(key, _applied_unix_s(record, now_unix_s), told)
+    if stored is None or stored.schedule != schedule_text:
+        known = CronVerdict(key, _applied_unix_s(record, now_unix_s), schedule_text)
     elif situation.observed.is_clock_set_back and is_misdated(
         schedule, stored.tick_unix_s, now_unix_s
     ):
-        known = CronVerdict(key, now_unix_s, told)
-    elif _has_early_clock(situation, stored):
+        known = CronVerdict(key, now_unix_s, schedule_text)
+    elif _may_clock_be_behind(situation, stored):
         return
     else:
         known = stored
-    ticks = _decide(situation, record, schedule, known, plan)
+    ticks = _advance_schedule(situation, record, schedule, known, plan)
     verdict = CronVerdict(
         key,
         ticks.until_unix_s,
-        told,
+        schedule_text,
         ticks.waits_unix_s,
         ticks.skipped_unix_s,
         ticks.skipped_reason,
@@ -119,7 +119,7 @@ def _plan_ticks(
         situation.wake_at(following)
 
 
-def _decide(
+def _advance_schedule(
     situation: Situation,
     record: ServiceRecord,
     schedule: Schedule,
@@ -130,12 +130,12 @@ def _decide(
     key, dray, now_unix_s = known.service, record.spec.dray, situation.now_unix_s
     runs = situation.runs_of(key)
     ahead_max_s = LATE_S if situation.observed.is_clock_set_back else AHEAD_MAX_S
-    before = _known(known, runs, now_unix_s + ahead_max_s)
-    progress = [progress_of(situation, each, _slots(situation, each)) for each in runs]
+    before = _recover_tick_state(known, runs, now_unix_s + ahead_max_s)
+    progress = [progress_of(situation, active, _slots(situation, active)) for active in runs]
     suspects = [
-        (each, state)
-        for each, state in zip(runs, progress, strict=True)
-        if is_outdated(each, record) and (state.obstacle or state.retried_unix_s)
+        (active, state)
+        for active, state in zip(runs, progress, strict=True)
+        if is_outdated(active, record) and (state.obstacle or state.retried_unix_s)
     ]
     # A tick is not skipped for runs that it may replace: it waits until they fail again.
     is_awaited = bool(suspects) and len(suspects) == len(runs) and dray.overlap is Overlap.SKIP
@@ -144,31 +144,32 @@ def _decide(
     ticks = next_step(clockwork, before, now_unix_s, is_busy=bool(runs), obstacle=obstacle)
     if ticks.waits_unix_s:
         plan.verdicts += [
-            _stop(each, _CORRECTED)
-            for each, state in suspects
+            _stop_run(active, _SUPERSEDED_REASON)
+            for active, state in suspects
             if state.obstacle or state.retried_unix_s >= ticks.waits_unix_s
         ]
     if ticks.run_unix_s:
         run = JobRun(key.service, free_number(situation.snapshot, key), ticks.run_unix_s)
         plan.verdicts.append(RunPut(run_of(record, run, now_unix_s), "scheduled"))
     if ticks.ends_run:
-        plan.verdicts += _replaced(runs)
+        plan.verdicts += _stop_scheduled_runs(runs)
     return ticks
 
 
 def _applied_unix_s(record: ServiceRecord, now_unix_s: float) -> float:
-    """Return when a schedule was applied, which may have been while nobody led.
+    """Return when a schedule was applied, which may have been while there was no leader.
 
-    What seems to be long ago, or to come, is no better known than the leader's clock.
+    A time long ago or in the future is not trusted; the leader's clock is used instead.
     """
     is_recent = 0.0 <= now_unix_s - record.created_unix_s <= AHEAD_MAX_S
     return record.created_unix_s if is_recent else now_unix_s
 
 
-def _has_early_clock(situation: Situation, stored: CronVerdict) -> bool:
-    """Return whether the leader's clock may be hours behind, as on a machine that has just booted.
+def _may_clock_be_behind(situation: Situation, stored: CronVerdict) -> bool:
+    """Return whether the leader's clock may be hours behind, as on a host that has just booted.
 
-    Else the one of a leader before it was ahead. To count again now would run old ticks again.
+    The alternative is that an earlier leader's clock was ahead. Resetting the schedule too soon
+    would repeat old ticks.
     """
     leader, now_unix_s = situation.snapshot.leader, situation.now_unix_s
     if leader is None or stored.tick_unix_s <= now_unix_s + AHEAD_MAX_S:
@@ -176,25 +177,27 @@ def _has_early_clock(situation: Situation, stored: CronVerdict) -> bool:
     return 0.0 <= now_unix_s - leader.record.since_unix_s < SETTLED_S
 
 
-def _known(stored: CronVerdict, runs: Iterable[ServiceRecord], latest_unix_s: float) -> Ticks:
-    """Return what was decided, also by a plan of which only the run was committed."""
-    due = [run.due_unix_s for each in runs if (run := each.spec.dray.run) is not None]
-    made = [each for each in due if each <= latest_unix_s]  # clocks of leaders differ
+def _recover_tick_state(
+    stored: CronVerdict, runs: Iterable[ServiceRecord], latest_unix_s: float
+) -> Ticks:
+    """Return the tick state, including ticks for which only the run was committed."""
+    due = [run.due_unix_s for record in runs if (run := record.spec.dray.run) is not None]
+    made = [due_s for due_s in due if due_s <= latest_unix_s]  # clocks of leaders differ
     until_unix_s = max(stored.tick_unix_s, *made, 0.0)
     waits_unix_s = 0.0 if stored.waits_unix_s in made else stored.waits_unix_s
     return Ticks(until_unix_s, waits_unix_s, stored.skipped_unix_s, stored.skipped_reason)
 
 
-def _replaced(runs: Iterable[ServiceRecord]) -> Iterator[VerdictChange]:
-    """Yield the end of runs by the clock; one that somebody asked for is waited for."""
+def _stop_scheduled_runs(runs: Iterable[ServiceRecord]) -> Iterator[VerdictChange]:
+    """Yield changes that stop scheduled runs; a run that a user started is waited for."""
     for record in runs:
         run = record.spec.dray.run
         assert run is not None
         if run.due_unix_s and not run.stopped:
-            yield _stop(record, _REPLACED)
+            yield _stop_run(record, _REPLACED_REASON)
 
 
-def _stop(record: ServiceRecord, reason: str) -> RunPut:
+def _stop_run(record: ServiceRecord, reason: str) -> RunPut:
     """Return the change that ends a run early."""
     run = record.spec.dray.run
     assert run is not None
@@ -206,28 +209,32 @@ def _stop(record: ServiceRecord, reason: str) -> RunPut:
 
 
 def plan_run(situation: Situation, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
-    """Return the plan of a run: that of a job, its early end, or what stays when it is over."""
+    """Plan a run: reconcile it as a job, stop it early, or record its result when it finishes."""
     run = record.spec.dray.run
     assert run is not None, key
     plan = plan_service(situation, key, record)
     is_orphan = ServiceKey(key.project, run.job) not in situation.snapshot.services
-    why = _REMOVED if is_orphan else run.stopped
+    why = _REMOVED_REASON if is_orphan else run.stopped
     verdicts = situation.snapshot.job_verdicts
-    slots = [SlotKey(key.project, key.service, each) for each in _slots(situation, record)]
-    left = [slot for slot in slots if slot not in verdicts]
-    if left and why:
+    slots = [SlotKey(key.project, key.service, number) for number in _slots(situation, record)]
+    unfinished = [slot for slot in slots if slot not in verdicts]
+    if unfinished and why:
         plan.begins = []
-        plan.verdicts += [VerdictPut(_stopped(situation, slot, why), why) for slot in left]
+        plan.verdicts += [
+            VerdictPut(_stopped_verdict(situation, slot, why), why) for slot in unfinished
+        ]
     is_single = record.spec.dray.singleton
     has_ended = all(
         situation.has_ended(item, is_singleton=is_single)
         for items in situation.held.get(key, {}).values()
         for item in items
     )
-    is_over = not left and has_ended and _knows_slots(situation, record)
+    is_over = not unfinished and has_ended and _are_slots_known(situation, record)
     if is_over:
         if not is_orphan:
-            plan.verdicts += _kept(situation, record, run, [verdicts[slot] for slot in slots])
+            plan.verdicts += _record_run_history(
+                situation, record, run, [verdicts[slot] for slot in slots]
+            )
         plan.verdicts.append(RunDrop(record, "it is over"))
     return plan
 
@@ -239,15 +246,15 @@ def _slots(situation: Situation, record: ServiceRecord) -> Iterable[int]:
     return range(1, record.spec.mode.replicas + 1)
 
 
-def _knows_slots(situation: Situation, record: ServiceRecord) -> bool:
+def _are_slots_known(situation: Situation, record: ServiceRecord) -> bool:
     """Return whether every slot of a run is known: of a global one, every node is."""
     if record.spec.mode.kind not in GLOBAL_KINDS:
         return True
     nodes = [situation.node(node_id) for node_id in situation.snapshot.nodes]
-    return all(each and (each.info or each.condition is NodeCondition.DOWN) for each in nodes)
+    return all(node and (node.info or node.condition is NodeCondition.DOWN) for node in nodes)
 
 
-def _stopped(situation: Situation, slot: SlotKey, why: str) -> JobVerdict:
+def _stopped_verdict(situation: Situation, slot: SlotKey, why: str) -> JobVerdict:
     """Return the result of a slot that is ended early; its task is told to stop after that."""
     record = situation.snapshot.services[slot.service_key]
     items = situation.held.get(slot.service_key, {}).get(slot.slot, [])
@@ -263,22 +270,24 @@ def _stopped(situation: Situation, slot: SlotKey, why: str) -> JobVerdict:
     )
 
 
-def _kept(
+def _record_run_history(
     situation: Situation, record: ServiceRecord, run: JobRun, ends: list[JobVerdict]
 ) -> Iterator[VerdictChange]:
     """Yield how a run ended, and the removal of what was kept of the oldest one."""
     job = ServiceKey(record.project, run.job)
-    failed = next((each for each in ends if each.exit_code), None)
-    started = [each.started_unix_s for each in ends if each.started_unix_s]
+    failed = next((result for result in ends if result.exit_code), None)
+    started = [result.started_unix_s for result in ends if result.started_unix_s]
     verdict = RunVerdict(
         job,
         run,
         record.created_unix_s,
         min(started, default=0.0),
-        max((each.ended_unix_s for each in ends), default=0.0) or situation.now_unix_s,
+        max((result.ended_unix_s for result in ends), default=0.0) or situation.now_unix_s,
         failed.exit_code if failed else 0,
         failed.reason if failed else "",
-        tuple(sorted({each.node_id for each in ends if each.node_id is not None})[:_NODES_MAX]),
+        tuple(
+            sorted({result.node_id for result in ends if result.node_id is not None})[:_NODES_MAX]
+        ),
         record.by,
     )
     yield VerdictPut(verdict, "run over")

@@ -1,8 +1,8 @@
-"""The tasks that leave their nodes because the leader evens those out.
+"""Translates stored rebalancing moves into the tasks that must leave their nodes.
 
-Which ones is decided elsewhere (`planning/rebalance`) and stored. Here a task that is named leaves
-its node as if that were drained, within the same disruption budget, for the node that is named with
-it. If its successor does not run, that one ends instead.
+`planning/rebalance` chooses and stores the moves. Here each named task leaves its node as in a
+drain, within the same disruption budget, for the move's target node. If its replacement does not
+run, the replacement is stopped instead.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Leaving:
 
 
 def moving_slots(moves: MovesRecord | None) -> list[SlotKey]:
-    """Return the slots whose tasks are on the move."""
+    """Return the slots whose tasks are being moved."""
     return [move.slot for move in moves.run.moves] if moves and moves.run else []
 
 
@@ -44,7 +44,7 @@ def leaving_tasks(
         held: The assigned tasks.
         has_ended: Returns whether a task is over.
     """
-    found: dict[TaskId, Leaving] = {}
+    leaving: dict[TaskId, Leaving] = {}
     for move in moves.run.moves if moves and moves.run else ():
         items = held.get(move.slot.service_key, {}).get(move.slot.slot, ())
         live = [item for item in items if not item.task.stop]
@@ -52,7 +52,7 @@ def leaving_tasks(
             continue
         if move.is_given_up:
             others = (item.task.task_id for item in live if item.task.task_id != move.task_id)
-            found.update(dict.fromkeys(others, Leaving(ActionReason.MOVE_FAILED)))
+            leaving.update(dict.fromkeys(others, Leaving(ActionReason.MOVE_FAILED)))
         else:
-            found[move.task_id] = Leaving(ActionReason.REBALANCED, move.to_node)
-    return found
+            leaving[move.task_id] = Leaving(ActionReason.REBALANCED, move.to_node)
+    return leaving

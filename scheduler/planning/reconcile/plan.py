@@ -1,4 +1,4 @@
-"""Plans the changes that bring the cluster to the requested state: `reconcile`.
+"""Provides `reconcile`, which plans the changes that bring the cluster to the desired state.
 
 Guarantees, whatever the input:
 
@@ -7,17 +7,17 @@ Guarantees, whatever the input:
   unknown.
 - Level-triggered: the plan depends on state alone, never on earlier events. A partly committed plan
   is ordinary input.
-- Idempotent: once a plan was carried out and its verdicts stored, the next one is empty until
-  something is requested or reported, or until the time that the plan has named (`wake_at_unix_s`).
-- One task per slot (`slots`): of several the one that need not be replaced is kept.
+- Idempotent: once a plan is carried out and its verdicts are stored, the next one is empty until
+  something is requested or reported, or until the plan's wake-up time (`wake_at_unix_s`).
+- One task per slot (`slots`): of several, the one that need not be replaced is kept.
 - A slot's task is replaced by a new revision when the service's rollout allows it
   (`planning.rollout`); one that must move earlier keeps its revision.
-- A completed slot of a job is never run again for the same work: its verdict is stored first, and
-  its task is forgotten after that.
+- A completed slot of a job never runs again for an equivalent revision: its verdict is stored
+  first, and its task is forgotten after that.
 - Data pins (`volumes`): no service starts on another node with empty volumes unless it accepts
-  that, and none runs on a stale copy (`stale_guard`). Services that hang together by volumes get
-  one node (`households`).
-- A job that runs by the clock runs once for each tick (`jobs`).
+  that, and none runs on a stale copy (`stale_guard`). Services that share volumes get one node
+  (`households`).
+- A scheduled job runs once for each scheduled time (`jobs`).
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Scope:
     """The part of the cluster that a plan covers; the rest stays as it is.
 
     Attributes:
-        held: Who holds what, of the whole cluster, as of the snapshot.
+        held: The assigned tasks of the whole cluster, as of the snapshot.
         services: The services to plan; None: all. All services of a project are planned together,
             since they depend on each other.
     """
@@ -87,46 +87,48 @@ def reconcile(
     """
     held = None if scope is None else scope.held
     situation = Situation(snapshot, observed, now_unix_s, ids, held)
-    asked, gone = _in_scope(situation, None if scope is None else scope.services)
-    households = Households(situation, asked)
+    desired, removed_services = _services_in_scope(
+        situation, None if scope is None else scope.services
+    )
+    colocation = Households(situation, desired)
     guard = StaleGuard(situation)
-    unread = situation.damage.projects
-    endings: list[Action] = []
-    beginnings: list[Action] = []
+    unreadable = situation.damage.projects
+    stops: list[Action] = []
+    starts: list[Action] = []
     verdicts: list[VerdictChange] = []
     notes: list[Note] = []
-    for project, damaged in unread.items():
+    for project, damaged in unreadable.items():
         notes.append(Note(project, f"keeps running unchanged: {damaged} cannot be read"))
-    for key in asked:
-        if key.project in unread:
+    for key in desired:
+        if key.project in unreadable:
             message = (
-                f"keeps running unchanged: {unread[key.project]} of its project cannot be read"
+                f"keeps running unchanged: {unreadable[key.project]} of its project cannot be read"
             )
             notes.append(Note(subject_of(key), message))
             continue
         record, situation.project = snapshot.services[key], key.project
-        plan = _planned(situation, key, record)
+        plan = _plan_by_kind(situation, key, record)
         guard.correct(key, plan)
         if situation.damage.assignments:
-            _hold_hidden(situation, key, plan)
-        endings += plan.ends
-        beginnings += households.named(plan.begins)
+            _skip_possibly_assigned_slots(situation, key, plan)
+        stops += plan.ends
+        starts += colocation.named(plan.begins)
         verdicts += plan.verdicts
         notes += plan.notes
     situation.project = ""
-    for key in gone:
-        if key.project in unread:
+    for key in removed_services:
+        if key.project in unreadable:
             continue
         for items in situation.held[key].values():
-            endings += end_all(situation, items, ActionReason.SERVICE_REMOVED)
-    endings.sort(key=lambda action: action.slot)
+            stops += end_all(situation, items, ActionReason.SERVICE_REMOVED)
+    stops.sort(key=lambda action: action.slot)
     verdicts += loose_ends(situation)
     removed = removed_projects(situation)
     verdicts += removed.verdicts
     return Plan(
         snapshot.revision,
-        (*endings, *beginnings),
-        _once(verdicts),
+        (*stops, *starts),
+        _deduplicate(verdicts),
         (*notes, *removed.notes),
         tuple(removed.removals),
         situation.wake_at_unix_s,
@@ -135,7 +137,7 @@ def reconcile(
     )
 
 
-def _planned(situation: Situation, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
+def _plan_by_kind(situation: Situation, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
     if record.spec.dray.run is not None:
         return plan_run(situation, key, record)
     if record.spec.dray.schedule:
@@ -143,7 +145,7 @@ def _planned(situation: Situation, key: ServiceKey, record: ServiceRecord) -> Se
     return plan_service(situation, key, record)
 
 
-def _hold_hidden(situation: Situation, key: ServiceKey, plan: ServicePlan) -> None:
+def _skip_possibly_assigned_slots(situation: Situation, key: ServiceKey, plan: ServicePlan) -> None:
     """Drop new tasks for slots that may have one on a node whose assignment cannot be read."""
     node_id = situation.damage.hiding(situation.snapshot, key)
     held = situation.held.get(key, {})
@@ -161,26 +163,26 @@ def _hold_hidden(situation: Situation, key: ServiceKey, plan: ServicePlan) -> No
         plan.begins = kept
 
 
-def _in_scope(
+def _services_in_scope(
     situation: Situation, services: frozenset[ServiceKey] | None
 ) -> tuple[list[ServiceKey], list[ServiceKey]]:
     """Return the services to plan, and removed services that still have tasks."""
-    asked, held = situation.snapshot.services, situation.held
+    desired, held = situation.snapshot.services, situation.held
     if services is None:
-        return sorted(asked), [key for key in held if key not in asked]
+        return sorted(desired), [key for key in held if key not in desired]
     return (
-        sorted(key for key in services if key in asked),
-        sorted(key for key in services if key in held and key not in asked),
+        sorted(key for key in services if key in desired),
+        sorted(key for key in services if key in held and key not in desired),
     )
 
 
-def _once(changes: list[VerdictChange]) -> tuple[VerdictChange, ...]:
+def _deduplicate(changes: list[VerdictChange]) -> tuple[VerdictChange, ...]:
     """Return only the first change of each verdict.
 
     Two services may share a volume: the first one's change counts. Runs are deleted last: until
     then they say which ticks were decided.
     """
-    found: dict[object, VerdictChange] = {}
+    by_key: dict[object, VerdictChange] = {}
     for change in changes:
-        found.setdefault(verdict_key(change), change)
-    return tuple(sorted(found.values(), key=lambda change: isinstance(change, RunDrop)))
+        by_key.setdefault(verdict_key(change), change)
+    return tuple(sorted(by_key.values(), key=lambda change: isinstance(change, RunDrop)))

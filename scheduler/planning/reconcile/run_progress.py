@@ -1,4 +1,4 @@
-"""Tells a run of a job that is working from one that is stuck.
+"""Detects whether a job run is making progress or is stuck.
 
 A run is stuck when none of its unfinished slots has a container: each one lacks a node or an image,
 waits for a retry, or was lost with its node. A task whose state is unknown counts as working.
@@ -22,7 +22,7 @@ _CONNECTED: Final = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
 
 @dataclass(frozen=True, slots=True)
 class RunProgress:
-    """Whether a run gets anywhere.
+    """Whether a run is making progress.
 
     Attributes:
         obstacle: Why it is stuck; empty: it is not.
@@ -44,7 +44,7 @@ def is_outdated(record: ServiceRecord, job: ServiceRecord) -> bool:
 
 
 def progress_of(situation: Situation, record: ServiceRecord, slots: Iterable[int]) -> RunProgress:
-    """Return whether a run gets anywhere; one that is ending is not stuck.
+    """Return whether a run is making progress; one that is being stopped is not stuck.
 
     Args:
         situation: What the plan is made from.

@@ -1,4 +1,7 @@
-"""Verdicts about nodes, and the deletion of verdicts and assignments that are no longer needed."""
+"""Records which nodes are down, and deletes stored verdicts and assignments that are obsolete.
+
+A *verdict* is a conclusion of the leader that is stored so that it survives a failover.
+"""
 
 from __future__ import annotations
 
@@ -40,16 +43,16 @@ from dray.scheduler.store.core.records import (
 __all__ = ["loose_ends", "verdict_key"]
 
 _SKEW_MAX_S: Final = 60.0  # between the clocks of two leaders
-_GONE: Final = "its subject is gone"
+_GONE_REASON: Final = "its subject is gone"
 
 
 def loose_ends(situation: Situation) -> list[VerdictChange]:
     """Return new verdicts about nodes, and deletions of what is no longer needed."""
     return [
-        *_nodes(situation),
-        *_assignments(situation),
-        *_rollouts(situation),
-        *_jobs(situation),
+        *_node_verdict_changes(situation),
+        *_obsolete_assignments(situation),
+        *_obsolete_rollouts_and_results(situation),
+        *_obsolete_job_records(situation),
     ]
 
 
@@ -82,7 +85,7 @@ def _key_of(verdict: Verdict) -> str:
             return volume_key(verdict.project, verdict.volume)
 
 
-def _nodes(situation: Situation) -> Iterable[VerdictChange]:
+def _node_verdict_changes(situation: Situation) -> Iterable[VerdictChange]:
     """Yield changes of the verdicts on nodes that are down, which a new leader relies on."""
     stored = situation.snapshot.node_verdicts
     for node_id in sorted(situation.snapshot.nodes):
@@ -97,38 +100,38 @@ def _nodes(situation: Situation) -> Iterable[VerdictChange]:
         if situation.is_registered(node_id):
             continue
         if node_id not in situation.snapshot.assignments:
-            yield VerdictDrop(stored[node_id], _GONE)
+            yield VerdictDrop(stored[node_id], _GONE_REASON)
         elif not 0 < stored[node_id].down_since_unix_s <= situation.now_unix_s + _SKEW_MAX_S:
             # The scheduler that removed it has another clock, or this one was ahead.
             yield VerdictPut(NodeVerdict(node_id, situation.now_unix_s), "node removed")
 
 
-def _assignments(situation: Situation) -> Iterable[VerdictChange]:
+def _obsolete_assignments(situation: Situation) -> Iterable[VerdictChange]:
     for node_id, assignment in sorted(situation.snapshot.assignments.items()):
         if not assignment.tasks and not situation.is_registered(node_id):
             yield AssignmentDrop(node_id, "node removed")
 
 
-def _rollouts(situation: Situation) -> Iterable[VerdictChange]:
+def _obsolete_rollouts_and_results(situation: Situation) -> Iterable[VerdictChange]:
     services = situation.snapshot.services
-    unread = situation.damage.projects
+    unreadable = situation.damage.projects
     for key, rollout in sorted(situation.snapshot.rollouts.items()):
-        if key not in services and key.project not in unread:
-            yield VerdictDrop(rollout, _GONE)
+        if key not in services and key.project not in unreadable:
+            yield VerdictDrop(rollout, _GONE_REASON)
     for slot, verdict in sorted(situation.snapshot.job_verdicts.items()):
-        if slot.service_key not in services and slot.project not in unread:
-            yield VerdictDrop(verdict, _GONE)
+        if slot.service_key not in services and slot.project not in unreadable:
+            yield VerdictDrop(verdict, _GONE_REASON)
 
 
-def _jobs(situation: Situation) -> Iterable[VerdictChange]:
-    """Yield what is left of jobs that are gone, or no longer run by the clock."""
+def _obsolete_job_records(situation: Situation) -> Iterable[VerdictChange]:
+    """Yield deletions for the records of jobs that are gone, or no longer scheduled."""
     services = situation.snapshot.services
-    unread = situation.damage.projects
-    for key, clock in sorted(situation.snapshot.cron_verdicts.items()):
+    unreadable = situation.damage.projects
+    for key, cron_verdict in sorted(situation.snapshot.cron_verdicts.items()):
         record = services.get(key)
-        is_by_clock = record is not None and record.spec.dray.schedule not in ("", ONLY_BY_HAND)
-        if not is_by_clock and key.project not in unread:
-            yield VerdictDrop(clock, "it does not run by the clock")
+        is_scheduled = record is not None and record.spec.dray.schedule not in ("", ONLY_BY_HAND)
+        if not is_scheduled and key.project not in unreadable:
+            yield VerdictDrop(cron_verdict, "it does not run by the clock")
     for (key, _), verdict in sorted(situation.snapshot.run_verdicts.items()):
-        if key not in services and key.project not in unread:
-            yield VerdictDrop(verdict, _GONE)
+        if key not in services and key.project not in unreadable:
+            yield VerdictDrop(verdict, _GONE_REASON)

@@ -1,4 +1,4 @@
-"""Rollouts: replacing the tasks of a service by those of another revision, batch by batch. Pure."""
+"""Pure logic of rolling, canary and blue-green updates, and of rollbacks."""
 
 from dray.scheduler.planning.rollout.advance import GOING, RolloutStep, SlotView, advance, target_of
 from dray.scheduler.planning.rollout.canary import Traffic

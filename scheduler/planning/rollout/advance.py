@@ -1,23 +1,22 @@
-"""Decides which slots may get the new revision now: one step of a rollout, from stored state alone.
+"""Advances a rolling update by one step: decides which slots may get the new revision now.
 
-A rollout replaces the tasks of a service batch by batch. Its `RolloutVerdict` holds what must be
-remembered: the batches whose tasks are still monitored, the slots that failed, and when it began.
-The tasks are read from the assignments each time, so a step that was committed in part is an
-ordinary start of the next one.
+A rollout replaces a service's tasks batch by batch. Its stored `RolloutVerdict` holds the batches
+whose tasks are still monitored, the slots that failed, and the start time. Tasks are read from the
+assignments each time, so a partly committed step is ordinary input to the next one.
 
 - `parallelism` slots are replaced at once (0: all). A batch is *settled* when each of its new tasks
-  is healthy or has failed; with a `delay_s` the next one begins so much later. Without one nobody
-  waits for the slowest of a batch: a slot's turn comes as soon as another one is done.
+  is healthy or has failed; the next one begins `delay_s` later. Without a delay, the next slot
+  starts as soon as any slot is done, without waiting for the slowest of the batch.
 - A new task that fails within `monitor_s` after its batch settled counts as a failure. When more
   than `failure_ratio_max` of all slots have failed: PAUSE stops the rollout, CONTINUE ignores it,
   ROLLBACK restores the old revision by the rules of `rollback`.
 - If the engine refuses to create a new task, the task can never run: the old revision is restored
   whatever the policy says, if that is possible.
-- A canary update first moves shares of the traffic: `canary`. What fails then takes it back,
+- A canary update first shifts traffic in steps (`canary`). A failure in that phase rolls it back,
   whatever the policy says.
 - The rollout is complete when all slots are replaced and all batches have been settled for
-  `monitor_s`. While there are no slots it stands still.
-- Times are the leader's, when it first knew; a new leader does not start them again.
+  `monitor_s`. It makes no progress while there are no slots.
+- Times record when the leader first saw a change; a new leader does not restart them.
 """
 
 from __future__ import annotations
@@ -39,10 +38,10 @@ from dray.views import RolloutState
 
 __all__ = ["BATCHES_MAX", "GOING", "RolloutStep", "SlotView", "advance", "target_of"]
 
-BATCHES_MAX: Final = 1_000  # batches in a verdict; the oldest are watched as one
+BATCHES_MAX: Final = 1_000  # batches in a verdict; older ones are merged
 GOING: Final = frozenset({RolloutState.RUNNING, RolloutState.ROLLING_BACK})
 """The states of a rollout that is replacing tasks."""
-_UNDONE: Final = frozenset({RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK})
+_ROLLBACK_STATES: Final = frozenset({RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK})
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,9 +50,9 @@ class SlotView:
 
     Attributes:
         old: Revision of a live task that differs from the target; None: there is none.
-        has_new: It has a task of the target.
+        has_new: It has a task of the target revision.
         is_well: That task serves.
-        has_failed: That task has failed: it ended, was restarted, or is unhealthy.
+        has_failed: That task has failed: it exited, was restarted, or is unhealthy.
         why: The reason that its node reported; may be empty.
         was_refused: The engine refused to create it.
     """
@@ -91,7 +90,7 @@ class RolloutStep:
 def target_of(record: ServiceRecord, verdict: RolloutVerdict | None) -> ServiceRevision:
     """Return the revision that a service's tasks are updated to."""
     is_own = verdict is not None and verdict.to_revision == record.revision
-    if verdict is not None and is_own and verdict.state in _UNDONE:
+    if verdict is not None and is_own and verdict.state in _ROLLBACK_STATES:
         return verdict.from_revision
     return record.revision
 
@@ -136,35 +135,35 @@ def advance(
     ):  # with start-first an old task stays beside a failing new one
         verdict = _begin(record, verdict, slots, now_unix_s)
     if verdict.state is RolloutState.PAUSED:
-        return RolloutStep(verdict, target, _waiting(slots, verdict))
+        return RolloutStep(verdict, target, _waiting_slots(slots, verdict))
     if verdict.state not in GOING:
         return RolloutStep(verdict, target)
     is_back = verdict.state is RolloutState.ROLLING_BACK
     if not slots and not is_back:  # scaled to zero, or its nodes are away
         return RolloutStep(replace(verdict, batches=(), failed_slots=()), target)
     if not is_back and verdict.canary is not None and verdict.canary.step:
-        found = _shift(record, verdict, slots, now_unix_s, traffic, no_way_back, awaits)
-        if isinstance(found, RolloutStep):
-            return found
-        verdict = found
+        result = _advance_canary(record, verdict, slots, now_unix_s, traffic, no_way_back, awaits)
+        if isinstance(result, RolloutStep):
+            return result
+        verdict = result
     policy = record.spec.rollback if is_back else record.spec.update
     if verdict.canary is not None and policy.failure_action is FailureAction.PAUSE and not is_back:
         policy = replace(policy, failure_action=FailureAction.ROLLBACK)
     verdict = _count_failures(verdict, slots)
-    failed_views = [slots[each] for each in verdict.failed_slots if each in slots]
+    failed_views = [slots[number] for number in verdict.failed_slots if number in slots]
     has_way_back = not is_back and not no_way_back
     is_refused = has_way_back and any(view.was_refused for view in failed_views)
     if is_refused:
         policy = replace(policy, failure_action=FailureAction.ROLLBACK)
-    if is_refused or _is_too_many(verdict, policy, len(slots)):
+    if is_refused or _exceeds_failure_ratio(verdict, policy, len(slots)):
         why = next((view.why for view in failed_views), "")
         failed = _fail(verdict, policy, why, no_way_back=no_way_back, now_unix_s=now_unix_s)
         if failed is not None:  # the next step handles the rollback, with its own target
-            return RolloutStep(failed, target, _waiting(slots, failed), now_unix_s)
+            return RolloutStep(failed, target, _waiting_slots(slots, failed), now_unix_s)
     if not is_back:
         verdict = replace(verdict, message=awaits)
     is_held = bool(awaits) and not is_back
-    return _go_on(verdict, policy, target, slots, now_unix_s, is_held=is_held)
+    return _advance_batches(verdict, policy, target, slots, now_unix_s, is_held=is_held)
 
 
 def _begin(
@@ -190,7 +189,7 @@ def _begin(
     )
 
 
-def _shift(
+def _advance_canary(
     record: ServiceRecord,
     verdict: RolloutVerdict,
     slots: Mapping[int, SlotView],
@@ -209,29 +208,29 @@ def _shift(
         return RolloutStep(
             replace(verdict, message=awaits), verdict.to_revision, beside=frozenset()
         )
-    found = shift(canary, before, slots, traffic, now_unix_s)
-    verdict = replace(verdict, canary=found.verdict, message="")
-    if found.failed or found.errors:
-        back = _taken_back(verdict, found, slots, now_unix_s)
+    progress = shift(canary, before, slots, traffic, now_unix_s)
+    verdict = replace(verdict, canary=progress.verdict, message="")
+    if progress.failed or progress.errors:
+        back = _roll_back_canary(verdict, progress, slots, now_unix_s)
         return RolloutStep(back, verdict.to_revision, wake_at_unix_s=now_unix_s, beside=frozenset())
-    if found.awaits:
+    if progress.awaits:
         message = (
-            f"revision {verdict.to_revision} stays at {found.verdict.percent} % of the traffic: "
-            f"it waits for {found.awaits}"
+            f"revision {verdict.to_revision} stays at {progress.verdict.percent} % of the traffic: "
+            f"it waits for {progress.awaits}"
         )
         verdict = replace(verdict, message=message)
-    if not found.verdict.step:
+    if not progress.verdict.step:
         return verdict
     return RolloutStep(
         verdict,
         verdict.to_revision,
-        wake_at_unix_s=found.wake_at_unix_s,
-        beside=found.beside,
-        old_min=found.old_min,
+        wake_at_unix_s=progress.wake_at_unix_s,
+        beside=progress.beside,
+        old_min=progress.old_min,
     )
 
 
-def _taken_back(
+def _roll_back_canary(
     verdict: RolloutVerdict, found: Shifted, slots: Mapping[int, SlotView], now_unix_s: float
 ) -> RolloutVerdict:
     why, percent = found.errors, found.verdict.percent
@@ -250,7 +249,7 @@ def _taken_back(
     )
 
 
-def _go_on(
+def _advance_batches(
     verdict: RolloutVerdict,
     policy: UpdatePolicy,
     target: ServiceRevision,
@@ -262,34 +261,36 @@ def _go_on(
     """Settle the current batch, begin the next one unless the rollout waits, or complete it."""
     # An earlier leader's clock may have been ahead: clip its times, or the rollout would wait.
     batches = [
-        replace(each, settled_unix_s=min(each.settled_unix_s, now_unix_s))
-        if each.settled_unix_s or not _is_settled(each, verdict, slots)
-        else replace(each, settled_unix_s=now_unix_s)
-        for each in verdict.batches
+        replace(entry, settled_unix_s=min(entry.settled_unix_s, now_unix_s))
+        if entry.settled_unix_s or not _is_settled(entry, verdict, slots)
+        else replace(entry, settled_unix_s=now_unix_s)
+        for entry in verdict.batches
     ]
-    left = _left(verdict, batches, slots)
+    remaining = _remaining_slots(verdict, batches, slots)
     wake_at: float | None = None
-    is_settled = all(each.settled_unix_s for each in batches)
-    settled = max((each.settled_unix_s for each in batches), default=now_unix_s)
-    if left and (is_settled or not policy.delay_s):
+    is_settled = all(entry.settled_unix_s for entry in batches)
+    settled = max((entry.settled_unix_s for entry in batches), default=now_unix_s)
+    if remaining and (is_settled or not policy.delay_s):
         due = settled + (policy.delay_s if batches else 0.0)
         if is_held:
             pass  # the next step comes when the wait is over
         elif now_unix_s >= due:
-            size = (policy.parallelism or len(left)) - _coming(verdict, batches, slots)
+            size = (policy.parallelism or len(remaining)) - _count_in_progress(
+                verdict, batches, slots
+            )
             if size > 0:
-                batches.append(RolloutBatch(tuple(left[:size])))
+                batches.append(RolloutBatch(tuple(remaining[:size])))
         else:
             wake_at = due
-    elif left or not is_settled:
+    elif remaining or not is_settled:
         pass
     elif batches:
         due = settled + policy.monitor_s
         if now_unix_s >= due:
-            return RolloutStep(_end(verdict), target)
+            return RolloutStep(_finish(verdict), target)
         wake_at = due
     elif verdict.state is RolloutState.ROLLING_BACK:  # nothing had to be restored
-        return RolloutStep(_end(verdict), target)
+        return RolloutStep(_finish(verdict), target)
     else:  # tasks without a batch are monitored as one
         batches.append(RolloutBatch(tuple(sorted(slots))))
     recent = [
@@ -297,31 +298,31 @@ def _go_on(
         for batch in batches[:-1]
         if not batch.settled_unix_s or now_unix_s < batch.settled_unix_s + policy.monitor_s
     ]
-    verdict = replace(verdict, batches=_bounded([*recent, *batches[-1:]]))
-    return RolloutStep(verdict, target, _waiting(slots, verdict), wake_at)
+    verdict = replace(verdict, batches=_merge_oldest_batches([*recent, *batches[-1:]]))
+    return RolloutStep(verdict, target, _waiting_slots(slots, verdict), wake_at)
 
 
-def _bounded(batches: list[RolloutBatch]) -> tuple[RolloutBatch, ...]:
-    """Return batches with the oldest joined, so that a verdict stays small.
+def _merge_oldest_batches(batches: list[RolloutBatch]) -> tuple[RolloutBatch, ...]:
+    """Merge the oldest batches, so that the stored verdict stays small.
 
     They are watched until the last of them would have been.
     """
     if len(batches) <= BATCHES_MAX:
         return tuple(batches)
     old, kept = batches[: 1 - BATCHES_MAX], batches[1 - BATCHES_MAX :]
-    settled = [each.settled_unix_s for each in old]
-    slots = tuple(number for each in old for number in each.slots)
+    settled = [batch.settled_unix_s for batch in old]
+    slots = tuple(number for batch in old for number in batch.slots)
     return (RolloutBatch(slots, max(settled) if all(settled) else 0.0), *kept)
 
 
-def _end(verdict: RolloutVerdict) -> RolloutVerdict:
+def _finish(verdict: RolloutVerdict) -> RolloutVerdict:
     is_back = verdict.state is RolloutState.ROLLING_BACK
     state = RolloutState.ROLLED_BACK if is_back else RolloutState.COMPLETED
     message = verdict.message if is_back else ""
     return replace(verdict, state=state, batches=(), message=message)
 
 
-def _waiting(slots: Mapping[int, SlotView], verdict: RolloutVerdict) -> frozenset[int]:
+def _waiting_slots(slots: Mapping[int, SlotView], verdict: RolloutVerdict) -> frozenset[int]:
     """Return the slots that must keep their task: they are in no batch, and have no new task."""
     begun = {number for batch in verdict.batches for number in batch.slots}
     return frozenset(
@@ -331,7 +332,7 @@ def _waiting(slots: Mapping[int, SlotView], verdict: RolloutVerdict) -> frozense
     )
 
 
-def _left(
+def _remaining_slots(
     verdict: RolloutVerdict, batches: list[RolloutBatch], slots: Mapping[int, SlotView]
 ) -> list[int]:
     begun = {number for batch in batches for number in batch.slots} | set(verdict.failed_slots)
@@ -342,10 +343,10 @@ def _left(
     )
 
 
-def _coming(
+def _count_in_progress(
     verdict: RolloutVerdict, batches: list[RolloutBatch], slots: Mapping[int, SlotView]
 ) -> int:
-    """Return the number of slots that are being replaced: their new tasks are not well yet.
+    """Return the number of slots that are being replaced: their new tasks do not serve yet.
 
     Some may belong to no batch: they come from steps that were committed in part, and from scaling
     up.
@@ -376,7 +377,7 @@ def _count_failures(verdict: RolloutVerdict, slots: Mapping[int, SlotView]) -> R
     return replace(verdict, failed_slots=tuple(sorted(failed)))
 
 
-def _is_too_many(verdict: RolloutVerdict, policy: UpdatePolicy, total: int) -> bool:
+def _exceeds_failure_ratio(verdict: RolloutVerdict, policy: UpdatePolicy, total: int) -> bool:
     return len(verdict.failed_slots) > policy.failure_ratio_max * total
 
 
@@ -385,10 +386,10 @@ def _fail(
 ) -> RolloutVerdict | None:
     """Return the state of a failed rollout; None: it continues."""
     service = verdict.service.service
-    shown = ", ".join(f"{service}.{number}" for number in verdict.failed_slots[:5])
+    slot_names = ", ".join(f"{service}.{number}" for number in verdict.failed_slots[:5])
     is_back = verdict.state is RolloutState.ROLLING_BACK
     revision = verdict.from_revision if is_back else verdict.to_revision
-    message = f"revision {revision} failed at {shown}{f': {why}' if why else ''}"
+    message = f"revision {revision} failed at {slot_names}{f': {why}' if why else ''}"
     if policy.failure_action is FailureAction.CONTINUE:
         return None
     if policy.failure_action is FailureAction.ROLLBACK and not is_back and not no_way_back:

@@ -1,19 +1,19 @@
-"""Decides how a canary update goes on: which share of the traffic the new revision gets.
+"""Advances canary and blue-green updates: decides the new revision's share of the traffic.
 
-The new tasks run *beside* the old ones, which all stay until the steps are over: the way back is
-another share, and nothing has to start for it.
+The new tasks run alongside the old ones, which all stay until the last step is over. So a rollback
+only changes the share, and has to start nothing.
 
-- A step begins with its tasks: so many slots get a new one as its share of all slots. When all of
-  them serve and listen on their ports, the new revision gets the share.
-- It ends when `pause_s` has passed and the new revision has shown that it works (`evidence`).
-- It is taken back when one of its tasks fails or keeps a port closed, or when more of its requests
-  fail than of the old revision's, by more than `error_percent` and than chance explains.
-- Blue-green has two steps: all new tasks without traffic, until somebody says so; then all of the
+- A step first starts its tasks: the same percentage of slots gets a new task as the step's share.
+  When all of them serve and listen on their ports, the new revision gets the share.
+- The step ends when `pause_s` has passed and the new revision has shown that it works (`evidence`).
+- The update is rolled back when a new task fails or keeps a port closed, or when its error rate
+  exceeds the old revision's by more than `error_percent` and by more than chance explains.
+- Blue-green has two steps: all new tasks without traffic, until a user promotes them; then all the
   traffic, while the old tasks stay for `KEPT_S`.
 - After the last step the other tasks are replaced as in any update.
 
-Requests are counted by the cluster's proxies, from when those started. So what counts is the
-difference from a base, which the verdict holds: the next leader goes on with it.
+The ingress proxies count requests from when they started. So what matters is the difference from a
+baseline, which the verdict stores so that the next leader can continue with it.
 """
 
 from __future__ import annotations
@@ -41,25 +41,25 @@ __all__ = [
 ]
 
 KEPT_S: Final = 300.0  # old tasks stay so long after a blue-green update has got all traffic
-LOOK_EVERY_S: Final = 1.0  # at requests and ports, whose reports start no round
-# Then a new look begins: a day without errors must not hide new ones.
+LOOK_EVERY_S: Final = 1.0  # request and port reports trigger no round
+# The baseline is reset after this time and count, so that a good day cannot hide new errors.
 BASE_KEPT_S: Final = 60.0
 BASE_REQUESTS: Final = 1_000  # to the new revision
 CLOSED_MIN_S: Final = 60.0  # a port may stay closed for the pause of a step, and at least this long
 ERRORS_MIN: Final = 5
 DEVIATIONS: Final = 2.5  # of a Poisson distribution: what chance explains
-OVERLOAD_MAX: Final = 1.25  # times its usual traffic, for an old task while there is no room
+OVERLOAD_MAX: Final = 1.25  # load factor allowed on old tasks while new ones do not fit
 NONE: Final = RequestCounts()
 
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """One step of an update.
+    """One step of a canary update.
 
     Attributes:
-        percent: Of the traffic, for the new revision.
-        slots_percent: Of the slots, that have a new task.
-        pause_s: How long it lasts; None: until somebody says so.
+        percent: The new revision's share of the traffic.
+        slots_percent: The share of slots that have a new task.
+        pause_s: How long the step lasts; None: until a user promotes it.
     """
 
     percent: int
@@ -69,15 +69,15 @@ class Stage:
 
 @dataclass(frozen=True, slots=True)
 class Traffic:
-    """What is known of an update beside its tasks.
+    """The inputs of a canary update besides its slots.
 
     Attributes:
         old: Requests to the old revision, as the proxies have counted them.
         new: Requests to the new one.
-        is_counted: The service has routes, so that there may be requests.
-        promoted_step: The step that somebody has said it is to leave; 0: none.
+        is_counted: The service has ingress routes, so there may be requests.
+        promoted_step: The step that a user has promoted it past; 0: none.
         waits: Why no canary update can begin now; empty: one can.
-        tasks: What nodes report of the new tasks.
+        tasks: What nodes report about the new tasks.
     """
 
     old: RequestCounts = NONE
@@ -89,7 +89,7 @@ class Traffic:
 
 
 class View(Protocol):
-    """What matters of a slot."""
+    """The health of a slot's new task."""
 
     @property
     def is_well(self) -> bool:
@@ -98,21 +98,21 @@ class View(Protocol):
 
     @property
     def has_failed(self) -> bool:
-        """Whether that has failed."""
+        """Whether its new task has failed."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Shifted:
-    """How an update goes on.
+    """The result of advancing a canary update.
 
     Attributes:
         verdict: Its new state.
-        beside: Slots that have a new task beside the old one.
-        old_min: So many old tasks stay even if there is no room for new ones.
-        failed: Slots whose new task has failed: it is to be taken back.
-        errors: What is wrong with its answers, for people: it is to be taken back, too.
-        wake_at_unix_s: When to look again, by time alone, or None.
+        beside: Slots that have a new task alongside the old one.
+        old_min: This many old tasks stay even if new ones do not fit.
+        failed: Slots whose new task has failed, which causes a rollback.
+        errors: A message about its error rate or a closed port, which also causes a rollback.
+        wake_at_unix_s: When to check again regardless of events, or None.
         awaits: The evidence that the step waits for, in words; empty: none.
     """
 
@@ -133,8 +133,8 @@ def counted(
     Several numbers may stand for the same tasks, such as after scaling.
     """
     sums = {False: NONE, True: NONE}
-    for revision, each in requests.items():
-        sums[is_new(revision)] = sums[is_new(revision)].plus(each)
+    for revision, counts in requests.items():
+        sums[is_new(revision)] = sums[is_new(revision)].plus(counts)
     return sums[False], sums[True]
 
 
@@ -152,13 +152,13 @@ def shift(
     traffic: Traffic,
     now_unix_s: float,
 ) -> Shifted:
-    """Return how an update goes on.
+    """Advance a canary update as far as its steps allow.
 
     Args:
-        canary: What the file says.
-        verdict: How far it is; its steps are not over.
-        slots: The wanted slots; at least one.
-        traffic: Requests, and what people want.
+        canary: The settings from the Compose file.
+        verdict: Its stored progress; its steps are not over.
+        slots: The desired slots; at least one.
+        traffic: Request counts and promotions.
         now_unix_s: The leader's wall clock.
     """
     # An earlier leader's clock may have been ahead: clip its times, or the update would wait.
@@ -171,9 +171,11 @@ def shift(
         else 0.0,
         step_successes=min(verdict.step_successes, traffic.new.successes),  # counts may fall
     )
-    if errors := _errors(canary, verdict, traffic) or _closed(canary, verdict, traffic, now_unix_s):
+    if errors := _error_rate_failure(canary, verdict, traffic) or _closed_port_error(
+        canary, verdict, traffic, now_unix_s
+    ):
         return Shifted(verdict, errors=errors)
-    verdict = _rebased(verdict, traffic, now_unix_s)
+    verdict = _refresh_baseline(verdict, traffic, now_unix_s)
     steps = stages(canary)
     while 0 < verdict.step <= len(steps):  # the file may have fewer by now
         stage = steps[verdict.step - 1]
@@ -183,25 +185,27 @@ def shift(
         if failed:
             return Shifted(verdict, beside, failed=failed)
         is_open = not traffic.tasks.closed_port and not traffic.tasks.is_unmeasured
-        if not verdict.since_unix_s and is_open and all(slots[each].is_well for each in beside):
-            verdict = _reached(verdict, stage, traffic, now_unix_s)
+        if not verdict.since_unix_s and is_open and all(slots[slot].is_well for slot in beside):
+            verdict = _apply_share(verdict, stage, traffic, now_unix_s)
         is_promoted = verdict.step == traffic.promoted_step
         if is_promoted and stage.pause_s is not None:
             break
         due = math.inf if stage.pause_s is None else verdict.since_unix_s + stage.pause_s
         is_due = bool(verdict.since_unix_s) and now_unix_s >= due
-        awaits = _awaited(canary, verdict, traffic, is_due=is_due)
+        awaits = _awaited_evidence(canary, verdict, traffic, is_due=is_due)
         if not verdict.since_unix_s or awaits or not (is_promoted or is_due):
-            looks = [due] if verdict.since_unix_s and now_unix_s < due < math.inf else []
+            wake_times = [due] if verdict.since_unix_s and now_unix_s < due < math.inf else []
             if awaits or not is_open or (verdict.percent and traffic.is_counted):
-                looks.append(now_unix_s + LOOK_EVERY_S)
-            old_min, wake_at = _old_min(canary, stage, len(slots)), min(looks, default=None)
+                wake_times.append(now_unix_s + LOOK_EVERY_S)
+            old_min, wake_at = _old_min(canary, stage, len(slots)), min(wake_times, default=None)
             return Shifted(verdict, beside, old_min, wake_at_unix_s=wake_at, awaits=awaits)
         verdict = replace(verdict, step=verdict.step + 1, since_unix_s=0.0)
     return Shifted(replace(verdict, step=0))
 
 
-def _awaited(canary: Canary, verdict: CanaryVerdict, traffic: Traffic, *, is_due: bool) -> str:
+def _awaited_evidence(
+    canary: Canary, verdict: CanaryVerdict, traffic: Traffic, *, is_due: bool
+) -> str:
     """Return what a step waits for besides time and the start of its tasks; empty: nothing."""
     if port := traffic.tasks.closed_port:
         return f"its replicas to listen on port {port}"
@@ -217,7 +221,9 @@ def _awaited(canary: Canary, verdict: CanaryVerdict, traffic: Traffic, *, is_due
     )
 
 
-def _closed(canary: Canary, verdict: CanaryVerdict, traffic: Traffic, now_unix_s: float) -> str:
+def _closed_port_error(
+    canary: Canary, verdict: CanaryVerdict, traffic: Traffic, now_unix_s: float
+) -> str:
     """Return which port has been closed for too long, in words; empty: none."""
     timeout_s, port = max(canary.pause_s, CLOSED_MIN_S), traffic.tasks.closed_port
     if not port or now_unix_s < verdict.closed_since_unix_s + timeout_s:
@@ -232,7 +238,7 @@ def _old_min(canary: Canary, stage: Stage, slots: int) -> int:
     return math.ceil((100 - stage.percent) / 100 * slots / OVERLOAD_MAX)
 
 
-def _reached(
+def _apply_share(
     verdict: CanaryVerdict, stage: Stage, traffic: Traffic, now_unix_s: float
 ) -> CanaryVerdict:
     """Return the state of a step whose tasks all serve: the new revision gets its share."""
@@ -245,8 +251,8 @@ def _reached(
     )
 
 
-def _rebased(verdict: CanaryVerdict, traffic: Traffic, now_unix_s: float) -> CanaryVerdict:
-    """Return the state with a new base, if the last one is old."""
+def _refresh_baseline(verdict: CanaryVerdict, traffic: Traffic, now_unix_s: float) -> CanaryVerdict:
+    """Return the state with a new baseline, if the current one is old."""
     if now_unix_s < verdict.based_unix_s + BASE_KEPT_S:
         return verdict
     old = counted_since(verdict.old_base, traffic.old)
@@ -258,17 +264,17 @@ def _rebased(verdict: CanaryVerdict, traffic: Traffic, now_unix_s: float) -> Can
 
 
 def counted_since(base: RequestCounts, now: RequestCounts) -> RequestCounts | None:
-    """Return the requests since a base.
+    """Return the requests since a baseline.
 
-    None: a proxy has started anew and counts from zero, or a new leader has not heard of all.
+    None: a proxy has restarted and counts from zero, or a new leader lacks some proxies' reports.
     """
     if now.requests < base.requests or now.errors < base.errors:
         return None
     return RequestCounts(now.requests - base.requests, now.errors - base.errors)
 
 
-def _errors(canary: Canary, verdict: CanaryVerdict, traffic: Traffic) -> str:
-    """Return what is wrong with the answers of the new revision; empty: nothing, or too few."""
+def _error_rate_failure(canary: Canary, verdict: CanaryVerdict, traffic: Traffic) -> str:
+    """Describe the new revision's excess errors; empty if there are none, or too few requests."""
     old = counted_since(verdict.old_base, traffic.old)
     new = counted_since(verdict.new_base, traffic.new)
     if not verdict.percent or old is None or new is None:
@@ -279,7 +285,7 @@ def _errors(canary: Canary, verdict: CanaryVerdict, traffic: Traffic) -> str:
 
 
 def is_worse(old: RequestCounts, new: RequestCounts, error_percent: float) -> bool:
-    """Return whether more requests to the new revision fail than may, and than chance explains."""
+    """Return whether the new error rate exceeds the allowed one by more than chance explains."""
     if new.errors < ERRORS_MIN or (new.requests < REQUESTS_MIN and new.errors < new.requests):
         return False
     rate = (old.errors / old.requests if old.requests else 0.0) + error_percent / 100
@@ -288,6 +294,6 @@ def is_worse(old: RequestCounts, new: RequestCounts, error_percent: float) -> bo
 
 
 def failed_share(counts: RequestCounts) -> str:
-    """Return how many requests failed, for people: "5.1 % (11 of 214)"."""
+    """Format an error rate for users: "5.1 % (11 of 214)"."""
     percent = 100 * counts.errors / counts.requests if counts.requests else 0.0
     return f"{percent:.1f} % ({counts.errors} of {counts.requests})"

@@ -15,7 +15,7 @@ from dray.model import RequestCounts
 
 __all__ = ["REQUESTS_MIN", "TaskEvidence", "missing_evidence"]
 
-REQUESTS_MIN: Final = 20  # from which on an error rate means something
+REQUESTS_MIN: Final = 20  # below this, an error rate is not meaningful
 
 
 @dataclass(frozen=True, slots=True)

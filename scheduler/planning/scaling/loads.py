@@ -1,4 +1,4 @@
-"""Finds what the targets of a service ask for in what nodes have reported of its tasks."""
+"""Measures a service's load, and recommends a replica count for each autoscaling target."""
 
 from __future__ import annotations
 

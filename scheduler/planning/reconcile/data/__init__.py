@@ -1,1 +1,1 @@
-"""Where the data of services is, and which nodes that ties them to."""
+"""Tracks where services' volume data lives, and which nodes that ties their tasks to."""

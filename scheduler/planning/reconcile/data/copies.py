@@ -1,4 +1,4 @@
-"""Keeps track of the copies of a volume: one is current, all others are stale.
+"""Tracks the copies of a volume on different nodes: one is current, all others are stale.
 
 A pin names the current copy and its generation. When another node takes over, the replaced copy
 stays on its node and is recorded as stale. No task starts on a stale copy, and only a user removes
@@ -154,7 +154,11 @@ def with_generation(snapshot: Snapshot, node_id: NodeId, volume: StoredVolume) -
 def volume_label(snapshot: Snapshot, pin: VolumePin) -> str:
     """Return a volume's name as commands take it, such as "shop/pgdata"."""
     record = snapshot.projects.get(pin.project)
-    keys = (each.key for each in (record.spec.volumes if record else ()) if each.name == pin.volume)
+    keys = (
+        volume.key
+        for volume in (record.spec.volumes if record else ())
+        if volume.name == pin.volume
+    )
     return f"{pin.project}/{next(keys, pin.volume)}"
 
 

@@ -1,4 +1,4 @@
-"""Knows which data is on network file systems, and which nodes have it, by what they report."""
+"""Resolves bind mount paths to network file system exports, from the mounts that nodes report."""
 
 from __future__ import annotations
 
@@ -15,44 +15,46 @@ class NetworkData:
     """The network file systems of all nodes, at the time of one plan."""
 
     def __init__(self, observed: Observed) -> None:
-        """Look at the nodes when first asked about a path."""
+        """Keep the reports; they are indexed at the first lookup."""
         self._observed = observed
-        self._alike: dict[tuple[NetworkMount, ...], list[NodeId]] | None = None
+        self._nodes_by_mounts: dict[tuple[NetworkMount, ...], list[NodeId]] | None = None
         self._nodes: dict[str, Mapping[str, frozenset[NodeId]]] = {}
 
     def place(self, node_id: NodeId, path: str) -> str | None:
-        """Return which network data is at a path of a node; empty: its own; None: unknown."""
+        """Return the export at a node's path; empty if the path is local, None if unknown."""
         node = self._observed.nodes.get(node_id)
         if node is None or node.info is None:
             return None
         return place_at(node.info.capacity.mounts, path)
 
     def nodes(self, path: str) -> Mapping[str, frozenset[NodeId]]:
-        """Return the nodes that have network data at a path, by which data that is."""
-        if self._alike is None:
-            self._alike = {}
+        """Return the nodes that have a network file system at a path, by export."""
+        if self._nodes_by_mounts is None:
+            self._nodes_by_mounts = {}
             for node_id, node in self._observed.nodes.items():
                 if node.info is not None and node.info.capacity.mounts:
-                    self._alike.setdefault(node.info.capacity.mounts, []).append(node_id)
-        found = self._nodes.get(path)
-        if found is None:
+                    self._nodes_by_mounts.setdefault(node.info.capacity.mounts, []).append(node_id)
+        by_export = self._nodes.get(path)
+        if by_export is None:
             by_place: dict[str, set[NodeId]] = {}
-            for mounts, node_ids in self._alike.items():
-                if place := place_at(mounts, path):
-                    by_place.setdefault(place, set()).update(node_ids)
-            found = {place: frozenset(node_ids) for place, node_ids in by_place.items()}
-            self._nodes[path] = found
-        return found
+            for mounts, node_ids in self._nodes_by_mounts.items():
+                if export := place_at(mounts, path):
+                    by_place.setdefault(export, set()).update(node_ids)
+            by_export = {place: frozenset(node_ids) for place, node_ids in by_place.items()}
+            self._nodes[path] = by_export
+        return by_export
 
 
 def place_at(mounts: Iterable[NetworkMount], path: str) -> str:
-    """Return which network data is at a path, "nfs4 files:/srv/shop"; empty: none."""
+    """Return the export at a path, such as "nfs4 files:/srv/shop"; empty if there is none."""
     parts = path.rstrip("/").split("/")
     if not {"", ".", ".."}.isdisjoint(parts[1:]):
-        return ""  # it may lead elsewhere
+        return ""  # the path may resolve outside the mount
     path = "/".join(parts)
-    above = [each for each in mounts if f"{path}/".startswith(f"{each.path.rstrip('/')}/")]
-    if not above:
+    containing = [
+        candidate for candidate in mounts if f"{path}/".startswith(f"{candidate.path.rstrip('/')}/")
+    ]
+    if not containing:
         return ""
-    mount = max(above, key=lambda each: len(each.path))
+    mount = max(containing, key=lambda candidate: len(candidate.path))
     return mount.export and mount.export + path[len(mount.path.rstrip("/")) :]

@@ -44,7 +44,7 @@ class StaleGuard:
         self._pins: dict[tuple[ServiceKey, ServiceRevision, int], list[VolumePin]] = {}
 
     def correct(self, key: ServiceKey, plan: ServicePlan) -> None:
-        """End tasks on stale copies, and keep new tasks away from them."""
+        """Stop tasks on stale copies, and keep new tasks away from them."""
         if key.project not in self._projects:
             return
         situation = self._situation
@@ -56,7 +56,7 @@ class StaleGuard:
         plan.ends += end_all(situation, others, ActionReason.STALE_DATA, is_singleton=is_singleton)
         stale_ids = {item.task.task_id for item in stale}
         begins = (
-            self._restricted(action)
+            self._restrict_to_data_nodes(action)
             for action in plan.begins
             if not (isinstance(action, MoveTask) and action.old_task_id in stale_ids)
         )
@@ -73,7 +73,7 @@ class StaleGuard:
             for pin in self._pins_of(slot.service_key, item.task.service_revision, slot.slot)
         )
 
-    def _restricted(self, action: Action) -> Action | None:
+    def _restrict_to_data_nodes(self, action: Action) -> Action | None:
         """Return a new task with the nodes that its data allows; None: there are none."""
         assert isinstance(action, CreateTask | MoveTask), action
         situation, key, slot = self._situation, action.slot.service_key, action.slot.slot

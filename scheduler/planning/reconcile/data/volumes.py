@@ -1,23 +1,22 @@
 """Pins services to the nodes that hold their data: named local volumes and bind mounts.
 
-Such a mount pins its service to the node where the data was first created, by a stored verdict; a
-path that every machine has, such as `/etc/localtime`, does not. Without a verdict the service's
-first task decides, and the others wait for it; `households` brings services together that share
-volumes.
+Such a mount pins its service to the node where the data was first created, by a stored `VolumePin`;
+a path that every host has, such as `/etc/localtime`, does not. Without a pin, the service's first
+task decides and the others wait for it; `households` co-locates services that share volumes.
 
 While that node is lost the service waits, unless the pin is *released*: a user has given up the
 copy, or all services that share the data accept its loss and a grace period is over. A released pin
 stays as it is until the commit that assigns a task to a node without a copy (`copies`).
 
-Names may have placeholders. With `{{.Task.Slot}}` each slot has data of its own, which pins that
-slot alone. A name with the node or the task in it means that each node, or each task, begins with a
-volume of its own, as in Swarm: that pins nothing.
+Names may have placeholders. With `{{.Task.Slot}}` each slot has its own data, which pins only that
+slot. A name that contains the node or the task gives each node or task a new volume, as in Swarm;
+that pins nothing.
 
-Replicas that `max_replicas_per_node` keeps apart find their node's own folder under one path. It
-pins the slot alone.
+Replicas that `max_replicas_per_node` spreads out each see their own node's directory at a bind
+mount's path. That directory pins only their slot.
 
-A bind mount on a network file system goes wherever the same is mounted at the same path. The
-verdict says which one it is, so that an empty folder never stands for it.
+A bind mount on a network file system may run wherever the same export is mounted at the same path.
+The pin records the export, so that an empty directory is never mistaken for it.
 """
 
 from __future__ import annotations
@@ -115,27 +114,29 @@ def volume_keys(
         slot: Those that only this slot has; 0: those that all its tasks share.
     """
     record = situation.snapshot.projects.get(service.project)
-    volumes = {each.key: each for each in record.spec.volumes} if record else {}
-    found: list[str] = []
-    folders: list[str] = []  # of which each slot has its own
+    volumes = {declared.key: declared for declared in record.spec.volumes} if record else {}
+    names: list[str] = []
+    slot_paths: list[str] = []  # a separate directory for each slot
     for mount in spec.task.container.mounts:
         if mount.kind is MountKind.BIND:
             if is_everywhere(mount.source):
                 continue
-            is_own = _are_apart(spec) and not situation.network.nodes(mount.source)
-            (folders if is_own else found).append(mount.source)
+            is_own = _must_spread(spec) and not situation.network.nodes(mount.source)
+            (slot_paths if is_own else names).append(mount.source)
         elif mount.kind is MountKind.VOLUME and mount.source:
             volume = volumes.get(mount.source)
             if volume is None or is_local(volume):
-                found.append(volume.name if volume else f"{service.project}_{mount.source}")
+                names.append(volume.name if volume else f"{service.project}_{mount.source}")
     if spec.task.container.placeholders:
         wanted = Reach.SLOT if slot else Reach.SERVICE
-        found = [name_in(each, service, spec, slot) for each in found if reach(each) is wanted]
+        names = [
+            name_in(source, service, spec, slot) for source in names if reach(source) is wanted
+        ]
     elif slot:
-        found = []
+        names = []
     if slot:  # the first one keeps the path: a service that grows keeps its data
-        found += [path if slot == 1 else f"{path}//{slot}" for path in folders]
-    return [VolumeKey(service.project, name) for name in dict.fromkeys(found)]
+        names += [path if slot == 1 else f"{path}//{slot}" for path in slot_paths]
+    return [VolumeKey(service.project, name) for name in dict.fromkeys(names)]
 
 
 def task_keys(
@@ -148,10 +149,10 @@ def task_keys(
 
 def may_have_own_data(spec: ServiceSpec) -> bool:
     """Return whether the slots of a service may have different data."""
-    return spec.task.container.placeholders or _are_apart(spec)
+    return spec.task.container.placeholders or _must_spread(spec)
 
 
-def _are_apart(spec: ServiceSpec) -> bool:
+def _must_spread(spec: ServiceSpec) -> bool:
     """Return whether not all replicas may be on one node."""
     return 0 < spec.placement.replicas_per_node_max < spec.mode.replicas
 
@@ -162,7 +163,7 @@ def name_in(name: str, service: ServiceKey, spec: ServiceSpec, slot: int) -> str
         return name
     values = Placeholders(service.project, service.service, spec.labels, slot)
     filled = fill(name, values.given)
-    return name if isinstance(filled, Mistake) else filled  # a mistake is told by the node
+    return name if isinstance(filled, Mistake) else filled  # the node reports an invalid template
 
 
 def own_data(
@@ -183,19 +184,19 @@ def own_data(
     """
     if not may_have_own_data(spec) or not volume_keys(situation, service, spec, 1):
         return {}
-    found = {}
+    pinnings = {}
     for slot, node_id in wanted.items():
-        own = pinning_of(situation, service, spec, held.get(slot, ()), slot)
-        if node_id is not None and own.node_id is not None and node_id != own.node_id:
-            here, there = situation.node_name(own.node_id), situation.node_name(node_id)
+        pinning = pinning_of(situation, service, spec, held.get(slot, ()), slot)
+        if node_id is not None and pinning.node_id is not None and node_id != pinning.node_id:
+            here, there = situation.node_name(pinning.node_id), situation.node_name(node_id)
             message = (
                 f"the data of replica {slot} is on {here}, and the data that all replicas share "
                 f"is on {there}: it cannot run until both are on one node"
             )
             note = Note(f"{service.project}/{service.service}", message)
-            own = Pinning(own.node_id, is_torn=True, notes=(note,))
-        found[slot] = own
-    return found
+            pinning = Pinning(pinning.node_id, is_torn=True, notes=(note,))
+        pinnings[slot] = pinning
+    return pinnings
 
 
 def pinning_of(
@@ -220,38 +221,41 @@ def pinning_of(
         return Pinning()
     stored = situation.snapshot.volume_pins
     before = [stored[key] for key in keys if key in stored]
-    known = [_located(situation, pin) for pin in before]
+    known = [_with_reported_export(situation, pin) for pin in before]
     moved = tuple(
         VerdictPut(now, "it is on a network file system")
         for pin, now in zip(before, known, strict=True)
         if pin != now
     )
     local = [pin for pin in known if not pin.export]
-    verdicts = (*_updated(situation, local), *moved)
+    verdicts = (*_pin_updates(situation, local), *moved)
     released = released_pins(situation, service, [*local, *foreign], slot)
     kept = [pin for pin in (*local, *foreign) if pin not in released]
-    notes = tuple(dict.fromkeys(_waiting(situation, service, kept)))
+    notes = tuple(dict.fromkeys(_waiting_notes(situation, service, kept)))
     nodes = sorted({pin.node_id for pin in kept})
     if len(nodes) > 1:
-        notes = (_torn(situation, service, kept), *notes)
+        notes = (_split_data_note(situation, service, kept), *notes)
         return Pinning(is_torn=True, verdicts=verdicts, notes=notes)
     renewed = {VolumeKey(pin.project, pin.volume) for pin in released}
     open_keys = tuple(key for key in keys if key not in stored or key in renewed)
     is_shared = len(local) < len(known)
-    node_id = nodes[0] if nodes else _first_home_of(situation, items, open_keys)
+    node_id = nodes[0] if nodes else _node_for_new_data(situation, items, open_keys)
     if released:
         empty = empty_nodes(situation, released)
         node_id = node_id if nodes or node_id in empty else None
-        if node_id not in empty and (nodes or not _any_suits(situation, spec, empty)):
-            notes += tuple(_no_empty_node(situation, service, pin) for pin in released)
+        if node_id not in empty and (nodes or not _is_any_eligible(situation, spec, empty)):
+            notes += tuple(_no_empty_node_note(situation, service, pin) for pin in released)
             return Pinning(node_id, open_keys, is_torn=True, verdicts=verdicts, notes=notes)
     if node_id is None:
         is_open = bool(open_keys)
         return Pinning(pins=open_keys, is_open=is_open, is_shared=is_shared, verdicts=verdicts)
     fresh = [
-        _located(situation, next_pin(situation.snapshot, key, node_id, situation.now_unix_s))
+        _with_reported_export(
+            situation, next_pin(situation.snapshot, key, node_id, situation.now_unix_s)
+        )
         for key in open_keys
-        if any(item.node_id == node_id for item in items) and _is_told(situation, node_id, key)
+        if any(item.node_id == node_id for item in items)
+        and _is_mount_known(situation, node_id, key)
     ]
     verdicts += tuple(VerdictPut(pin, "its task is there") for pin in fresh)
     is_shared |= any(pin.export for pin in fresh)
@@ -263,7 +267,7 @@ def pinning_of(
 def local_pins(situation: Situation, keys: Iterable[VolumeKey]) -> list[VolumePin]:
     """Return the stored pins of those volumes and paths whose data is on one node."""
     stored = situation.snapshot.volume_pins
-    pins = (_located(situation, stored[key]) for key in keys if key in stored)
+    pins = (_with_reported_export(situation, stored[key]) for key in keys if key in stored)
     return [pin for pin in pins if not pin.export]
 
 
@@ -285,7 +289,9 @@ def released_pins(
 
 
 def _is_loss_accepted(situation: Situation, service: ServiceKey, pin: VolumePin, slot: int) -> bool:
-    if not _accepts_loss(situation, service) or _objector(situation, service, pin, slot):
+    if not _accepts_loss(situation, service) or _service_refusing_loss(
+        situation, service, pin, slot
+    ):
         return False
     failover_unix_s = situation.failover_at(pin.node_id, service)
     is_removed = not situation.is_registered(pin.node_id)
@@ -300,7 +306,7 @@ def _accepts_loss(situation: Situation, service: ServiceKey) -> bool:
     return record is not None and record.spec.dray.volume_loss is VolumeLoss.ACCEPT
 
 
-def _objector(
+def _service_refusing_loss(
     situation: Situation, service: ServiceKey, pin: VolumePin, slot: int
 ) -> ServiceKey | None:
     """Return a service that does not accept the loss of a volume, or of one that goes with it."""
@@ -337,7 +343,7 @@ def empty_nodes(situation: Situation, pins: Collection[VolumePin]) -> frozenset[
     )
 
 
-def _any_suits(situation: Situation, spec: ServiceSpec, node_ids: Iterable[NodeId]) -> bool:
+def _is_any_eligible(situation: Situation, spec: ServiceSpec, node_ids: Iterable[NodeId]) -> bool:
     """Return whether one of these nodes takes new tasks and meets a service's conditions."""
     return any(
         suits(spec, situation.snapshot.nodes[node_id], node.info, has_task=True)
@@ -347,22 +353,22 @@ def _any_suits(situation: Situation, spec: ServiceSpec, node_ids: Iterable[NodeI
 
 
 def nodes_with(situation: Situation, keys: Iterable[VolumeKey]) -> frozenset[NodeId] | None:
-    """Return the nodes that have all of this data which is on network file systems.
+    """Return the nodes that have mounted all of this data that is on network file systems.
 
-    None: none of it is. Data that nobody has used yet is on one if any node says so.
+    None: none of it is. Data that has no pin yet counts as network data if any node says so.
     """
-    found: frozenset[NodeId] | None = None
+    common: frozenset[NodeId] | None = None
     for key in keys:
         if not is_on_network(situation, key):
             continue
         by_place = situation.network.nodes(key.volume)
         pin = situation.snapshot.volume_pins.get(key)
         if pin is None:
-            nodes = frozenset(node_id for each in by_place.values() for node_id in each)
+            nodes = frozenset(node_id for node_ids in by_place.values() for node_id in node_ids)
         else:
-            nodes = by_place.get(_located(situation, pin).export, frozenset())
-        found = nodes if found is None else found & nodes
-    return found
+            nodes = by_place.get(_with_reported_export(situation, pin).export, frozenset())
+        common = nodes if common is None else common & nodes
+    return common
 
 
 def is_on_network(situation: Situation, key: VolumeKey) -> bool:
@@ -372,7 +378,7 @@ def is_on_network(situation: Situation, key: VolumeKey) -> bool:
     pin = situation.snapshot.volume_pins.get(key)
     if pin is None:
         return bool(situation.network.nodes(key.volume))
-    return bool(_located(situation, pin).export)
+    return bool(_with_reported_export(situation, pin).export)
 
 
 def _is_path(key: VolumeKey) -> bool:
@@ -380,27 +386,27 @@ def _is_path(key: VolumeKey) -> bool:
     return key.volume.startswith("/")
 
 
-def _is_told(situation: Situation, node_id: NodeId, key: VolumeKey) -> bool:
-    """Return whether it is known whose data a node has there: before, nothing is concluded."""
+def _is_mount_known(situation: Situation, node_id: NodeId, key: VolumeKey) -> bool:
+    """Return whether the node has reported whether this path is local or a network mount."""
     return not _is_path(key) or situation.network.place(node_id, key.volume) is not None
 
 
-def _located(situation: Situation, pin: VolumePin) -> VolumePin:
-    """Return a pin with the network data that its node reports there.
+def _with_reported_export(situation: Situation, pin: VolumePin) -> VolumePin:
+    """Return a pin updated with the export that its node reports at that path.
 
-    When the node has none, or is unknown, what is stored still holds: it may not be mounted yet.
+    If the node reports none, or is unknown, the stored export holds: it may not be mounted yet.
     """
     if not pin.volume.startswith("/"):
         return pin
-    place = situation.network.place(pin.node_id, pin.volume)
-    if not place or place == pin.export:
+    export = situation.network.place(pin.node_id, pin.volume)
+    if not export or export == pin.export:
         return pin
     if pin.export and situation.network.nodes(pin.volume).get(pin.export):
         return pin  # others still have it: this node has mounted something else
-    return replace(pin, export=place)
+    return replace(pin, export=export)
 
 
-def _first_home_of(
+def _node_for_new_data(
     situation: Situation, items: Iterable[AssignedTask], keys: Iterable[VolumeKey]
 ) -> NodeId | None:
     """Return the node of the first task if new data belongs there, or None."""
@@ -416,7 +422,9 @@ def external_pins(situation: Situation, service: ServiceKey, spec: ServiceSpec) 
     """
     record = situation.snapshot.projects.get(service.project)
     external = (
-        {each.key: each.name for each in record.spec.volumes if each.external} if record else {}
+        {volume.key: volume.name for volume in record.spec.volumes if volume.external}
+        if record
+        else {}
     )
     mounts = spec.task.container.mounts
     names = {
@@ -424,11 +432,11 @@ def external_pins(situation: Situation, service: ServiceKey, spec: ServiceSpec) 
     }
     if not names:
         return []
-    found: dict[str, dict[NodeId, VolumePin]] = {}
+    by_volume: dict[str, dict[NodeId, VolumePin]] = {}
     for pin in situation.snapshot.volume_pins.values():
         if pin.volume in names:
-            found.setdefault(pin.volume, {})[pin.node_id] = pin
-    return [pin for _, pins in sorted(found.items()) if len(pins) == 1 for pin in pins.values()]
+            by_volume.setdefault(pin.volume, {})[pin.node_id] = pin
+    return [pin for _, pins in sorted(by_volume.items()) if len(pins) == 1 for pin in pins.values()]
 
 
 def is_local(volume: VolumeSpec) -> bool:
@@ -445,10 +453,10 @@ def is_lost(situation: Situation, node_id: NodeId) -> bool:
 def first_home(situation: Situation, items: Iterable[AssignedTask]) -> NodeId | None:
     """Return the node of the service's first task, which must have created its data, or None."""
     homes = [item for item in items if not item.task.stop and not situation.is_given_up(item)]
-    return min(homes, key=lambda each: each.task.task_id).node_id if homes else None
+    return min(homes, key=lambda task: task.task.task_id).node_id if homes else None
 
 
-def _updated(situation: Situation, pins: list[VolumePin]) -> Iterator[VerdictChange]:
+def _pin_updates(situation: Situation, pins: list[VolumePin]) -> Iterator[VerdictChange]:
     """Yield the changes of pins that follow from the reports of nodes."""
     snapshot, nodes = situation.snapshot, situation.observed.nodes
     for pin in pins:
@@ -464,13 +472,15 @@ def _updated(situation: Situation, pins: list[VolumePin]) -> Iterator[VerdictCha
                 yield VerdictPut(replace(pin, stale_copies=tuple(left)), "a stale copy is gone")
 
 
-def _torn(situation: Situation, service: ServiceKey, pins: list[VolumePin]) -> Note:
+def _split_data_note(situation: Situation, service: ServiceKey, pins: list[VolumePin]) -> Note:
     where = ", ".join(f"{pin.volume} on {node_label(situation.snapshot, pin)}" for pin in pins)
     message = f"its data is on different nodes ({where}): move it to one node, or it cannot run"
     return Note(f"{service.project}/{service.service}", message)
 
 
-def _waiting(situation: Situation, service: ServiceKey, pins: list[VolumePin]) -> Iterator[Note]:
+def _waiting_notes(
+    situation: Situation, service: ServiceKey, pins: list[VolumePin]
+) -> Iterator[Note]:
     """Yield the notes of a service whose data is out of reach."""
     subject = f"{service.project}/{service.service}"
     for pin in pins:
@@ -478,7 +488,7 @@ def _waiting(situation: Situation, service: ServiceKey, pins: list[VolumePin]) -
             label = volume_label(situation.snapshot, pin)
             message = f"{service.service} needs volume {label}, {_whereabouts(situation, pin)}"
             if _accepts_loss(situation, service):
-                other = _objector(situation, service, pin, 0)
+                other = _service_refusing_loss(situation, service, pin, 0)
                 message += (
                     f"; {other.service} shares its volumes and does not accept their loss"
                     if other
@@ -498,7 +508,7 @@ def _whereabouts(situation: Situation, pin: VolumePin) -> str:
     return f"which is on {node_label(situation.snapshot, pin)} ({state})"
 
 
-def _no_empty_node(situation: Situation, service: ServiceKey, pin: VolumePin) -> Note:
+def _no_empty_node_note(situation: Situation, service: ServiceKey, pin: VolumePin) -> Note:
     """Return the note of a service that may start empty, but has no node for it."""
     snapshot = situation.snapshot
     label = volume_label(snapshot, pin)

@@ -1,1 +1,1 @@
-"""What planning knows of the cluster: nodes, tasks, revisions, reports and traffic."""
+"""The reconciler's inputs: nodes, tasks, revisions, node reports and request counts."""

@@ -1,4 +1,4 @@
-"""Decides whether a node gets new tasks at all. Which one fits best is for `placement` to say."""
+"""Decides whether a node is schedulable; `placement` chooses among those that are."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Answers the questions of planning about nodes, tasks and revisions.
+"""Provides the planning context: queries about nodes, tasks and revisions for one plan.
 
-A `Situation` is the input of one plan: the snapshot, the reports, the time, and an index of the
-assigned tasks. It decides nothing, and *unknown* never counts as yes.
+A `Situation` holds the snapshot, the node reports, the time, and an index of the assigned tasks. It
+makes no decisions, and a query never answers yes when the state is unknown.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["SINGLETON_MARGIN_S", "AssignedTask", "Situation"]
 
-SINGLETON_MARGIN_S = GRANT_S + 2.0  # the least that a singleton is waited for; 2 s are for clocks
+SINGLETON_MARGIN_S = GRANT_S + 2.0  # the minimum wait for a singleton; 2 s allow for clock drift
 ENGINE_GRACE_S = 10.0  # a restart of the Docker Engine takes less
 
 
@@ -46,18 +46,20 @@ class Situation:
         ids: IdFactory,
         held: Mapping[ServiceKey, Mapping[int, list[AssignedTask]]] | None = None,
     ) -> None:
-        """Look at the assignments once, unless `held` knows them already."""
+        """Index the assignments, unless `held` already does."""
         self.snapshot = snapshot
         self.observed = observed
         self.now_unix_s = now_unix_s
         self.ids = ids
         self.wake_at_unix_s: float | None = None
-        self.project = ""  # that is being planned; empty: none in particular
+        self.project = ""  # the one being planned; empty: none
         self.timed: set[str] = set()
         self.held = TaskIndex(snapshot) if held is None else held
         self.damage = damage_of(snapshot)
         self.network = NetworkData(observed)
-        self._same: dict[tuple[ServiceKey, ServiceRevision, ServiceRevision], bool] = {}
+        self._equivalence_cache: dict[
+            tuple[ServiceKey, ServiceRevision, ServiceRevision], bool
+        ] = {}
         self.leaving = leaving_tasks(snapshot.moves, self.held, self.has_ended)
         self._runs: dict[ServiceKey, list[ServiceRecord]] | None = None
 
@@ -89,7 +91,7 @@ class Situation:
         return record.name if record else node_id
 
     def is_registered(self, node_id: NodeId) -> bool:
-        """Return whether a node is in the registry; otherwise it was removed for good."""
+        """Return whether a node is registered; otherwise it was removed permanently."""
         return node_id in self.snapshot.nodes
 
     def is_down(self, node_id: NodeId) -> bool:
@@ -102,7 +104,7 @@ class Situation:
         node = self.node(node_id)
         if node is None or node.condition is not NodeCondition.DOWN:
             return None
-        # The stored verdict outlasts a change of leader. A time in the future is of a wrong clock.
+        # The stored verdict survives a failover. A time in the future comes from a wrong clock.
         verdict = self.snapshot.node_verdicts.get(node_id)
         times = (node.since_unix_s, verdict.down_since_unix_s if verdict else node.since_unix_s)
         since_unix_s = min((at_s for at_s in times if at_s <= self.now_unix_s), default=0.0)
@@ -151,8 +153,8 @@ class Situation:
 
         A task that should run is waited for during its service's failover delay.
 
-        A singleton is lost when its last grant has run out, whatever became of its node, and not
-        before: a node that was removed by force may have run it until then.
+        A singleton is lost only when its last lease has expired, whatever happened to its node: a
+        node that was removed by force may have run it until then.
         """
         if self.is_registered(item.node_id):
             if is_singleton:
@@ -166,9 +168,10 @@ class Situation:
         return self.has_passed((verdict.down_since_unix_s or self.now_unix_s) + SINGLETON_MARGIN_S)
 
     def has_lapsed(self, node_id: NodeId) -> bool:
-        """Return whether a node is out of reach for so long that no singleton runs there.
+        """Return whether a node has been unreachable for so long that its singletons have stopped.
 
-        One of an older release ends none, also while it is being upgraded: it must be down as well.
+        A node of an older release never stops them, even during its upgrade, so it must also be
+        down.
         """
         node = self.node(node_id)
         if node is None or not node.has_lapsed:
@@ -197,8 +200,8 @@ class Situation:
     # ---- revisions
 
     def runs_of(self, job: ServiceKey) -> list[ServiceRecord]:
-        """Return the runs of a job that are not over."""
-        if self._runs is None:  # only clusters with such jobs pay for the look
+        """Return the unfinished runs of a job."""
+        if self._runs is None:  # built lazily, so only clusters with such jobs pay for it
             self._runs = {}
             for key, record in self.snapshot.services.items():
                 if (run := record.spec.dray.run) is not None:
@@ -206,34 +209,36 @@ class Situation:
         return self._runs.get(job, [])
 
     def same_work(self, service: ServiceKey, one: ServiceRevision, other: ServiceRevision) -> bool:
-        """Return whether two revisions have the same tasks, so that none that runs is replaced.
+        """Return whether two revisions are equivalent, so that an update replaces no task.
 
         False if a revision is no longer kept.
         """
         if one == other:
             return True
         key = (service, min(one, other), max(one, other))
-        if key not in self._same:
+        if key not in self._equivalence_cache:
             find = self.snapshot.service_revision
             a, b = find(service, one), find(service, other)
-            self._same[key] = a is not None and b is not None and b.spec.keeps_tasks_of(a.spec)
-        return self._same[key]
+            self._equivalence_cache[key] = (
+                a is not None and b is not None and b.spec.keeps_tasks_of(a.spec)
+            )
+        return self._equivalence_cache[key]
 
     def does_work(self, item: AssignedTask, revision: ServiceRevision) -> bool:
         """Return whether a task need not be replaced by one of that revision.
 
-        One that an earlier restart rule let end for good must be, if the new one restarts it.
+        A task that an earlier restart policy left exited is replaced if the new policy restarts it.
         """
-        service, own = item.task.slot.service_key, item.task.service_revision
-        if own == revision:
+        service, task_revision = item.task.slot.service_key, item.task.service_revision
+        if task_revision == revision:
             return True
-        if not self.same_work(service, own, revision):
+        if not self.same_work(service, task_revision, revision):
             return False
         attempt, record = self.attempt(item), self.snapshot.service_revision(service, revision)
         if attempt is None or record is None or not self.has_reported_end(item):
             return True
         is_success = attempt.state is AttemptState.COMPLETED
-        is_own_end = is_success or attempt.state is AttemptState.FAILED
+        has_exited = is_success or attempt.state is AttemptState.FAILED
         is_job = record.spec.mode.kind in JOB_KINDS
         rule = record.spec.task.restart
-        return is_job or not is_own_end or not rule.always_restarts(is_success=is_success)
+        return is_job or not has_exited or not rule.always_restarts(is_success=is_success)

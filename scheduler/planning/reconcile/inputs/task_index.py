@@ -1,8 +1,8 @@
 """Indexes the assigned tasks by service and slot, and by id.
 
-An update costs time for the tasks of those assignments that have changed: snapshots share the
-others. A copy costs time for services and nodes, not for tasks: it shares what neither has changed
-since. So the leader's plans and the users' API need one index between them.
+An update takes time only for the assignments that have changed, since snapshots share the others.
+Copies are copy-on-write, and take time per service and node, not per task. So the leader's planning
+and the API can share one index.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["AssignedTask", "TaskIndex"]
 
-_PARTS: Final = 1_024  # of the map of ids: a change copies 2,000 of 2,000,000
+_ID_SHARDS: Final = 1_024  # of the id map: a change copies 2,000 of 2,000,000 entries
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,17 +31,17 @@ class AssignedTask:
 class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
     """The tasks of every slot by service and number, highest (epoch, task id) first.
 
-    `update` moves it on to another snapshot. Whoever shares an index with others updates a copy.
+    `update` advances it to another snapshot. To update an index that is shared, update a copy.
     """
 
     def __init__(self, snapshot: Snapshot | None = None) -> None:
         """Start empty, or with what a snapshot holds."""
         self._services: dict[ServiceKey, dict[int, list[AssignedTask]]] = {}
-        self._slots: list[dict[TaskId, SlotKey]] = [{}] * _PARTS
+        self._slots: list[dict[TaskId, SlotKey]] = [{}] * _ID_SHARDS
         self._seen: dict[NodeId, Assignment] = {}
-        # What no copy shares, and may be written in place. A list of tasks never is.
-        self._own_services: dict[ServiceKey, dict[int, list[AssignedTask]]] = {}
-        self._own_parts: set[int] = set()
+        # Entries that no copy shares, and that may be changed in place. Task lists never are.
+        self._unshared_services: dict[ServiceKey, dict[int, list[AssignedTask]]] = {}
+        self._unshared_shards: set[int] = set()
         if snapshot is not None:
             self.update(snapshot)
 
@@ -77,7 +77,7 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
 
     def slot_of(self, task_id: TaskId) -> SlotKey | None:
         """Return the slot of a task; None: no node is assigned it."""
-        return self._slots[hash(task_id) % _PARTS].get(task_id)
+        return self._slots[hash(task_id) % _ID_SHARDS].get(task_id)
 
     def services_on(self, node_id: NodeId) -> set[ServiceKey]:
         """Return the services that have a task on a node."""
@@ -86,16 +86,16 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
         return {task.slot.service_key for task in tasks}
 
     def copy(self) -> TaskIndex:
-        """Return an index of its own that holds the same."""
+        """Return an independent copy-on-write copy."""
         copied = TaskIndex()
         copied._services = dict(self._services)
         copied._slots = list(self._slots)
         copied._seen = dict(self._seen)
-        self._own_services, self._own_parts = {}, set()
+        self._unshared_services, self._unshared_shards = {}, set()
         return copied
 
     def behind(self, snapshot: Snapshot) -> list[NodeId]:
-        """Return the nodes whose assignments are not those of a snapshot."""
+        """Return the nodes whose indexed assignments differ from a snapshot's."""
         seen = self._seen
         gone = sorted(seen.keys() - snapshot.assignments.keys())
         changed = [
@@ -108,7 +108,7 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
     def update(
         self, snapshot: Snapshot, node_ids: Iterable[NodeId] | None = None
     ) -> set[ServiceKey]:
-        """Take in another snapshot, and return the services whose tasks have changed.
+        """Apply another snapshot, and return the services whose tasks have changed.
 
         Args:
             snapshot: The snapshot.
@@ -149,42 +149,42 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
         others = slots.get(slot.slot)
         if others is None:
             slots[slot.slot] = [item]
-        else:  # who comes first must not depend on who was added first
-            items = sorted([*others, item], key=lambda each: each.node_id)
-            items.sort(key=lambda each: (each.task.epoch, each.task.task_id), reverse=True)
+        else:  # the order must not depend on insertion order
+            items = sorted([*others, item], key=lambda entry: entry.node_id)
+            items.sort(key=lambda entry: (entry.task.epoch, entry.task.task_id), reverse=True)
             slots[slot.slot] = items
         self._ids_with(item.task.task_id)[item.task.task_id] = slot
 
     def _remove(self, node_id: NodeId, task: TaskAssignment) -> None:
         key = task.slot.service_key
         slots = self._slots_of(key)
-        left = [
-            each
-            for each in slots[task.slot.slot]
-            if each.node_id != node_id or each.task.task_id != task.task_id
+        remaining = [
+            entry
+            for entry in slots[task.slot.slot]
+            if entry.node_id != node_id or entry.task.task_id != task.task_id
         ]
-        if left:
-            slots[task.slot.slot] = left
+        if remaining:
+            slots[task.slot.slot] = remaining
         else:
             del slots[task.slot.slot]
             if not slots:
                 del self._services[key]
-                self._own_services.pop(key, None)
-        if not any(each.task.task_id == task.task_id for each in left):
+                self._unshared_services.pop(key, None)
+        if not any(entry.task.task_id == task.task_id for entry in remaining):
             self._ids_with(task.task_id).pop(task.task_id, None)
 
     def _slots_of(self, key: ServiceKey) -> dict[int, list[AssignedTask]]:
         """Return the slots of a service, to be written."""
-        slots = self._own_services.get(key)
+        slots = self._unshared_services.get(key)
         if slots is None:
             slots = dict(self._services.get(key, ()))
-            self._own_services[key] = self._services[key] = slots
+            self._unshared_services[key] = self._services[key] = slots
         return slots
 
     def _ids_with(self, task_id: TaskId) -> dict[TaskId, SlotKey]:
         """Return the part of the map of ids that a task belongs to, to be written."""
-        number = hash(task_id) % _PARTS
-        if number not in self._own_parts:
-            self._own_parts.add(number)
+        number = hash(task_id) % _ID_SHARDS
+        if number not in self._unshared_shards:
+            self._unshared_shards.add(number)
             self._slots[number] = self._slots[number].copy()
         return self._slots[number]

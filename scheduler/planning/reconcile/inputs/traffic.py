@@ -1,4 +1,4 @@
-"""Reads what a canary update must know beside the service's tasks."""
+"""Gathers the inputs of a canary update: request counts, promotions and listening ports."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _EPHEMERAL_PORT_MIN: Final = 32_768  # Linux picks ports from here on at random
 
 
 def traffic_of(situation: Situation, record: ServiceRecord) -> Traffic | None:
-    """Return the requests to a service, and what people want; None: it is updated task by task."""
+    """Return a service's request counts and promotion state; None without canary updates."""
     if record.spec.dray.canary is None or not record.spec.mode.replicas:
         return None
     key = ServiceKey(record.project, record.spec.name)
@@ -28,14 +28,14 @@ def traffic_of(situation: Situation, record: ServiceRecord) -> Traffic | None:
     project = situation.snapshot.projects.get(record.project)
     step = next(
         (
-            each.step
-            for each in (project.promotions if project else ())
-            if each.service == record.spec.name
-            and situation.same_work(key, each.service_revision, record.revision)
+            promotion.step
+            for promotion in (project.promotions if project else ())
+            if promotion.service == record.spec.name
+            and situation.same_work(key, promotion.service_revision, record.revision)
         ),
         0,
     )
-    waits = _too_old_for_shares(situation)
+    waits = _outdated_node_message(situation)
     return Traffic(
         old, new, bool(record.spec.dray.ingress), step, waits, _evidence(situation, record)
     )
@@ -82,8 +82,8 @@ def _needed_ports(spec: ServiceSpec, old_ports: set[int]) -> set[int]:
     return {port for port in old_ports if port < _EPHEMERAL_PORT_MIN}
 
 
-def _too_old_for_shares(situation: Situation) -> str:
-    """Return which node keeps a canary update waiting, as it knows no shares; empty: none."""
+def _outdated_node_message(situation: Situation) -> str:
+    """Return a message naming a node that is too old to split traffic; empty if there is none."""
     for node_id, record in sorted(situation.snapshot.nodes.items()):
         node = situation.node(node_id)
         if node is not None and node.info and not node.info.knows_shares:

@@ -1,1 +1,1 @@
-"""What holds tasks back from starting or moving: order, addresses, budgets, room, grants."""
+"""Limits on starting, moving and stopping tasks: dependencies, addresses, budgets and leases."""

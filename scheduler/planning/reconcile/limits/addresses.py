@@ -1,4 +1,4 @@
-"""The static addresses (`ipv4_address`) that services need. Pure.
+"""Computes which static addresses (`ipv4_address`) each service still needs. Pure.
 
 A service keeps an address for as long as its newest revision names it, or an older one that its
 tasks run or its rollout may restore. So an address that an update gives up is still there for a
@@ -18,7 +18,9 @@ __all__ = ["foreign_addresses", "needed_addresses", "static_addresses"]
 
 def static_addresses(spec: ServiceSpec) -> frozenset[str]:
     """Return the static addresses of a service."""
-    return frozenset(each.ipv4_address for each in spec.task.networks if each.ipv4_address)
+    return frozenset(
+        attachment.ipv4_address for attachment in spec.task.networks if attachment.ipv4_address
+    )
 
 
 def needed_addresses(
@@ -38,11 +40,11 @@ def needed_addresses(
     may_return = rollout is not None and rollout.state is not RolloutState.COMPLETED
     numbers = {*map(ServiceRevision, in_use)}
     numbers |= {rollout.from_revision} if may_return and rollout else set()
-    found: dict[str, ServiceRevision] = {}
+    needed: dict[str, ServiceRevision] = {}
     for number in sorted(numbers):
         if (record := snapshot.revisions.get((key, number))) is not None:
-            found |= dict.fromkeys(static_addresses(record.spec), number)
-    return found | dict.fromkeys(static_addresses(newest.spec), newest.revision)
+            needed |= dict.fromkeys(static_addresses(record.spec), number)
+    return needed | dict.fromkeys(static_addresses(newest.spec), newest.revision)
 
 
 def foreign_addresses(

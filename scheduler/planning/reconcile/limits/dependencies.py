@@ -1,11 +1,11 @@
-"""Start order: whether new work of a service may begin, given the services that it depends on.
+"""Enforces `depends_on`: decides whether a service may start or update yet.
 
 A first start and every update wait, whatever caused the update. They wait until each condition
 holds for the dependency's newest revision, and until no update or job is pending further down the
-chain. Work that is deployed waits for nothing: not after a crash, a failover or a scale-up.
+chain. A deployed revision never waits: not after a crash, a failover or a scale-up.
 
-A dependency that is not required is waited for until it has failed. The services of a gang are
-first placed together, so they wait for each other in updates only.
+An optional dependency is waited for until it has failed. The services of a gang are first placed
+together, so they wait for each other only in updates.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from dray.views import RolloutState
 
 __all__ = ["unmet_dependency", "unmet_for_update"]
 
-_HAVE_STARTED = frozenset({AttemptState.RUNNING, AttemptState.COMPLETED})
+_STARTED_STATES = frozenset({AttemptState.RUNNING, AttemptState.COMPLETED})
 _FAILED_ROLLOUTS = frozenset(
     {RolloutState.PAUSED, RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK}
 )
@@ -91,7 +91,7 @@ def _first_unmet(
     situation: Situation, record: ServiceRecord, deployed: ServiceRecord | None, *, is_update: bool
 ) -> str:
     """Return the first thing to wait for: a direct condition, or a pending change at any depth."""
-    for via, dependency, other in _chain(situation, record):
+    for via, dependency, other in _transitive_dependencies(situation, record):
         if via and deployed is None:
             break
         key = ServiceKey(other.project, dependency.service)
@@ -101,7 +101,8 @@ def _first_unmet(
             reason = "" if is_update or via else f"{key.service} to complete"
         else:
             reason = ""
-            # A sidecar loses its namespace with each replaced lender, so it must follow at once.
+            # A sidecar loses its shared namespace when the owner is replaced, so it must follow at
+            # once.
             if deployed is not None and key.service not in record.spec.task.lenders:
                 reason = _pending_update(situation, other, dependency, deployed)
             if not reason and not via:
@@ -111,7 +112,7 @@ def _first_unmet(
     return ""
 
 
-def _chain(
+def _transitive_dependencies(
     situation: Situation, record: ServiceRecord
 ) -> Iterator[tuple[str, Dependency, ServiceRecord]]:
     """Yield the dependencies that have tasks, direct ones first.
@@ -184,7 +185,7 @@ def _meets(situation: Situation, task: AssignedTask, condition: DependencyCondit
         is_healthy = attempt.state is AttemptState.RUNNING and attempt.health is Health.HEALTHY
         return is_healthy or attempt.is_asleep  # the first connection wakes it
     # A task that runs only briefly may have ended before its start was reported.
-    return attempt.state in _HAVE_STARTED
+    return attempt.state in _STARTED_STATES
 
 
 def _tasks(situation: Situation, key: ServiceKey) -> list[AssignedTask]:

@@ -1,8 +1,9 @@
-"""The disruption budget of a service: which slots may leave their nodes for planned work now.
+"""Enforces a service's disruption budget during drains and rebalancing.
 
-`unavailable_max` limits the slots of a service that are disturbed at once: those that do not serve,
-for whatever reason, and those that are being moved. Without it a drain moves all of them, since the
-successor of each runs before it ends. Nodes that are down or isolated are not planned work.
+`unavailable_max` limits how many slots of a service are disrupted at once: those that do not serve,
+for whatever reason, and those that are being moved. Without it a drain moves all slots at once,
+since each replacement starts before the old task stops. The budget does not apply to failover from
+nodes that are down or isolated.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ def held_back(
     wanted: Iterable[int],
     held: Mapping[int, list[AssignedTask]],
 ) -> frozenset[int]:
-    """Return the slots that must stay on nodes that are being drained or evened out.
+    """Return the slots that must not yet leave nodes that are being drained or rebalanced.
 
     Args:
         situation: What the plan is made from.

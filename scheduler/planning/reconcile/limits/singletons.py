@@ -1,4 +1,4 @@
-"""Tells users what a singleton waits for when its node is out of reach."""
+"""Explains that a singleton waits for the lease of its unreachable node to expire."""
 
 from __future__ import annotations
 
