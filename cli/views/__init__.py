@@ -1,1 +1,1 @@
-"""What a user sees of replies, as values: no terminal, no I/O."""
+"""Formats API responses as tables and JSON values for command output, without any I/O."""

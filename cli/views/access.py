@@ -1,4 +1,4 @@
-"""Views of who may do what: tokens, users, contexts, and oneself."""
+"""Formats join tokens, users, saved contexts and the current identity (`dray whoami`)."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ __all__ = ["ContextsView", "SelfView", "TokensView", "UsersView", "rights"]
 
 def rights(user: User) -> str:
     """Return what a user may do, as the end of "you may …"."""
-    bounds = _bounds(user.quota)
-    within = f" with at most {', '.join(bounds)} in all" if bounds else ""
+    limits = _quota_limits(user.quota)
+    within = f" with at most {', '.join(limits)} in all" if limits else ""
     match user.role:
         case Role.ADMIN:
             return f"do everything{within}"
@@ -35,7 +35,7 @@ def rights(user: User) -> str:
             return "look at the cluster and its projects"
 
 
-def _bounds(quota: Quota | None) -> list[str]:
+def _quota_limits(quota: Quota | None) -> list[str]:
     """Return what a quota allows, exactly as it was given."""
     if quota is None:
         return []
@@ -48,95 +48,95 @@ def _bounds(quota: Quota | None) -> list[str]:
 
 
 def _plain_quota(quota: Quota | None) -> dict[str, int | None] | None:
-    """Return a quota for programs; None: there is none."""
+    """Return a quota as JSON values; None: there is none."""
     return None if quota is None else dataclasses.asdict(quota)
 
 
 @dataclass(frozen=True, slots=True)
 class TokensView:
-    """Tokens that still admit somebody; `now_s` is the wall clock."""
+    """The tokens that are still valid; `now_s` is the wall clock."""
 
     tokens: Sequence[JoinToken]
     now_s: float
 
     def table(self) -> Table:
-        """Return one row a token."""
+        """Return one row per token."""
         return Table(
             ("TOKEN", "FOR", "USES LEFT", "ENDS IN", "MADE BY"),
             tuple(
                 (
-                    each.token_id,
-                    f"user {each.user}" if each.user else word(each.kind),
-                    "any" if each.uses_left is None else str(each.uses_left),
-                    age(self.now_s, each.expires_unix_s),
-                    each.created_by,
+                    token.token_id,
+                    f"user {token.user}" if token.user else word(token.kind),
+                    "any" if token.uses_left is None else str(token.uses_left),
+                    age(self.now_s, token.expires_unix_s),
+                    token.created_by,
                 )
-                for each in self.tokens
+                for token in self.tokens
             ),
         )
 
     def plain(self) -> object:
-        """Return one object a token; its names are kept from version to version."""
+        """Return one object per token; its keys are stable across versions."""
         return [
             {
-                "id": each.token_id,
-                "kind": word(each.kind),
-                "user": each.user,
-                "uses_left": each.uses_left,
-                "created": instant(each.created_unix_s),
-                "expires": instant(each.expires_unix_s),
-                "created_by": each.created_by,
+                "id": token.token_id,
+                "kind": word(token.kind),
+                "user": token.user,
+                "uses_left": token.uses_left,
+                "created": instant(token.created_unix_s),
+                "expires": instant(token.expires_unix_s),
+                "created_by": token.created_by,
             }
-            for each in self.tokens
+            for token in self.tokens
         ]
 
 
 @dataclass(frozen=True, slots=True)
 class UsersView:
-    """People and programs that use the cluster; `now_s` is the wall clock."""
+    """The cluster's users; `now_s` is the wall clock."""
 
     users: Sequence[User]
     now_s: float
 
     def table(self) -> Table:
-        """Return one row a user."""
+        """Return one row per user."""
         return Table(
             ("USER", "ROLE", "PROJECTS", "QUOTA", "ADDED"),
             tuple(
                 (
-                    each.name,
-                    word(each.role),
-                    ", ".join(each.projects),
-                    ", ".join(_bounds(each.quota)),
-                    age(each.created_unix_s, self.now_s),
+                    user.name,
+                    word(user.role),
+                    ", ".join(user.projects),
+                    ", ".join(_quota_limits(user.quota)),
+                    age(user.created_unix_s, self.now_s),
                 )
-                for each in self.users
+                for user in self.users
             ),
         )
 
     def plain(self) -> object:
-        """Return one object a user; its names are kept from version to version."""
+        """Return one object per user; its keys are stable across versions."""
         return [
             {
-                "name": each.name,
-                "role": word(each.role),
-                "projects": list(each.projects),
-                "quota": _plain_quota(each.quota),
-                "created": instant(each.created_unix_s),
+                "name": user.name,
+                "role": word(user.role),
+                "projects": list(user.projects),
+                "quota": _plain_quota(user.quota),
+                "created": instant(user.created_unix_s),
             }
-            for each in self.users
+            for user in self.users
         ]
 
 
 @dataclass(frozen=True, slots=True)
 class SelfView:
-    """Who one is in a cluster.
+    """The current user's identity in a cluster.
 
     Attributes:
-        user: What the cluster knows of one.
-        cluster_id: The cluster.
-        context: The context in use; empty: none is.
-        ends_unix_s: Until when the certificate holds.
+        user: The cluster's record of the user.
+        cluster_id: The cluster's id.
+        context: The current context; empty if none.
+        ends_unix_s: When the certificate expires.
     """
 
     user: User
@@ -151,7 +151,7 @@ class SelfView:
         return Table(("USER", "ROLE", "MAY", "CONTEXT"), (row,))
 
     def plain(self) -> object:
-        """Return an object; its names are kept from version to version."""
+        """Return an object; its keys are stable across versions."""
         return {
             "user": self.user.name,
             "role": word(self.user.role),
@@ -172,19 +172,19 @@ class ContextsView:
     now_s: float
 
     def table(self) -> Table:
-        """Return one row a context, with a star at the one in use."""
+        """Return one row per context, with a star at the one in use."""
         return Table(
             ("CONTEXT", "IN USE", "USER", "ROLE", "SCHEDULERS", "ACCESS"),
             tuple(
                 (
-                    each.name,
-                    "*" if each.name == self.in_use else "",
-                    each.user,
-                    each.role,
-                    ", ".join(map(str, each.hosts)),
-                    self._access(each),
+                    context.name,
+                    "*" if context.name == self.in_use else "",
+                    context.user,
+                    context.role,
+                    ", ".join(map(str, context.hosts)),
+                    self._access(context),
                 )
-                for each in self.contexts
+                for context in self.contexts
             ),
         )
 
@@ -194,17 +194,17 @@ class ContextsView:
         return f"for {age(self.now_s, saved.ends_unix_s)}"
 
     def plain(self) -> object:
-        """Return one object a context; its names are kept from version to version."""
+        """Return one object per context; its keys are stable across versions."""
         return [
             {
-                "name": each.name,
-                "in_use": each.name == self.in_use,
-                "hosts": [str(host) for host in each.hosts],
-                "cluster": each.cluster_id,
-                "user": each.user,
-                "role": each.role,
-                "projects": list(each.projects),
-                "certificate_ends": instant(each.ends_unix_s),
+                "name": context.name,
+                "in_use": context.name == self.in_use,
+                "hosts": [str(host) for host in context.hosts],
+                "cluster": context.cluster_id,
+                "user": context.user,
+                "role": context.role,
+                "projects": list(context.projects),
+                "certificate_ends": instant(context.ends_unix_s),
             }
-            for each in self.contexts
+            for context in self.contexts
         ]

@@ -1,4 +1,4 @@
-"""Lines of the access log of the cluster's proxies, which write them as JSON."""
+"""Formats the JSON access log of the ingress proxies as one readable line per request."""
 
 from __future__ import annotations
 
@@ -21,62 +21,71 @@ def closest_route(
 ) -> RouteStatus | None:
     """Return the route that a request took: exact names first, then the longest path."""
     names = (host, f"*.{host.partition('.')[2]}")
-    found = [
-        each
-        for each in routes
-        if each.route.host in names
-        and each.route.url.startswith(f"{scheme}://")
-        and (not each.route.path or f"{path}/".startswith(f"{each.route.path}/"))
+    matches = [
+        status
+        for status in routes
+        if status.route.host in names
+        and status.route.url.startswith(f"{scheme}://")
+        and (not status.route.path or f"{path}/".startswith(f"{status.route.path}/"))
     ]
     return max(
-        found, key=lambda each: (each.route.host == host, len(each.route.path)), default=None
+        matches,
+        key=lambda status: (status.route.host == host, len(status.route.path)),
+        default=None,
     )
 
 
 class AccessPrinter:
-    """Writes the requests of some routes, one a line."""
+    """Formats the requests to the selected routes."""
 
     def __init__(
         self, routes: Sequence[RouteStatus], is_wanted: Callable[[RouteStatus], bool]
     ) -> None:
-        """Know all routes, and which of them are wanted."""
+        """Take all routes, and the predicate that selects among them."""
         self._routes = routes
         self._is_wanted = is_wanted
         self._decoder = LineDecoder()
-        self._open: dict[TaskId, str] = {}
-        self.has_seen = False  # a request, wanted or not: the proxies log them
+        self._partial_lines: dict[TaskId, str] = {}
+        self.has_seen = False  # any request, which shows that logging is on
 
     def text(self, line: LogLine) -> str:
-        """Return a request as it is written; empty: it is not wanted, or no request."""
-        text = self._open.pop(line.task_id, "") + self._decoder.text(line)
+        """Format a request; empty if the line is not a request to a selected route."""
+        text = self._partial_lines.pop(line.task_id, "") + self._decoder.text(line)
         if line.is_partial:
-            self._open[line.task_id] = text
+            self._partial_lines[line.task_id] = text
             return ""
         try:
-            said = json.loads(text)
-            return self._request(said, said["request"])
+            record = json.loads(text)
+            return self._format_request(record, record["request"])
         except (ValueError, LookupError, TypeError, AttributeError):
             return ""  # another message of the proxy
 
-    def _request(self, said: dict[str, Any], asked: dict[str, Any]) -> str:
-        scheme = "https" if "tls" in asked else "http"
-        host, uri = str(asked["host"]).lower().partition(":")[0], str(asked["uri"])
-        status, took_ms = int(said["status"]) or 200, 1000 * float(said["duration"])
+    def _format_request(self, record: dict[str, Any], request: dict[str, Any]) -> str:
+        scheme = "https" if "tls" in request else "http"
+        host, uri = str(request["host"]).lower().partition(":")[0], str(request["uri"])
+        status, took_ms = int(record["status"]) or 200, 1000 * float(record["duration"])
         self.has_seen = True
         route = closest_route(self._routes, scheme, host, uri.partition("?")[0])
         if route is None or not self._is_wanted(route):
             return ""
         service = f"{route.service.project}/{route.service.service}"
-        by = str(said["user_id"]).rpartition(" ")[2] if " " in str(said["user_id"]) else ""
-        shown = (
-            instant(float(said["ts"])),
-            str(asked["remote_ip"]),
-            str(asked["method"]),
+        upstream_slot = (
+            str(record["user_id"]).rpartition(" ")[2] if " " in str(record["user_id"]) else ""
+        )
+        fields = (
+            instant(float(record["ts"])),
+            str(request["remote_ip"]),
+            str(request["method"]),
             f"{scheme}://{host}{uri}",
             str(status),
             f"{took_ms:.3g} ms" if took_ms < 1000 else f"{took_ms / 1000:.3g} s",
-            bytes_text(int(said["size"])),
-            f"{service} {by}".rstrip(),
+            bytes_text(int(record["size"])),
+            f"{service} {upstream_slot}".rstrip(),
         )
-        # A client chooses the method and the address: nothing of them is to reach the terminal.
-        return "".join(each if each.isprintable() else "?" for each in "  ".join(shown)) + "\n"
+        # Clients control the method and URI, so keep control characters from the terminal.
+        return (
+            "".join(
+                character if character.isprintable() else "?" for character in "  ".join(fields)
+            )
+            + "\n"
+        )

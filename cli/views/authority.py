@@ -1,4 +1,4 @@
-"""The view of the authorities that sign a cluster's certificates."""
+"""Formats the cluster's certificate authorities (CAs) and the progress of a CA rotation."""
 
 from __future__ import annotations
 
@@ -13,20 +13,23 @@ if TYPE_CHECKING:
 
 __all__ = ["AuthorityView"]
 
-_NAMED_MAX = 20  # in a row of the table
+_NAMES_LISTED_MAX = 20  # in a row of the table
 
 
 @dataclass(frozen=True, slots=True)
 class AuthorityView:
-    """The authorities, and who still needs an older one; `now_s` is the wall clock."""
+    """The CAs, and who still depends on an older one; `now_s` is the wall clock."""
 
     reply: GetAuthorityResponse
     now_s: float
 
     def table(self) -> Table:
-        """Return one row an authority, then who has to renew before the older ones go."""
+        """Return one row per CA, then who must renew before the older ones are retired."""
         reply = self.reply
-        rows = [(f"authority {each.authority_id}", self._state(each)) for each in reply.authorities]
+        rows = [
+            (f"authority {authority.authority_id}", self._state(authority))
+            for authority in reply.authorities
+        ]
         if reply.nodes:
             rows.append(("machines to renew", _names(reply.nodes)))
         if reply.users:
@@ -45,20 +48,20 @@ class AuthorityView:
         since = f"trusted for {age(authority.since_unix_s, self.now_s)}"
         if authority.is_signing:
             return f"signs, {since}"
-        signing = next(each for each in self.reply.authorities if each.is_signing)
+        signing = next(authority for authority in self.reply.authorities if authority.is_signing)
         is_newer = authority.since_unix_s > signing.since_unix_s
         return f"signs in a moment, {since}" if is_newer else f"no longer signs, {since}"
 
     def plain(self) -> object:
-        """Return an object; its names are kept from version to version."""
+        """Return an object; its keys are stable across versions."""
         return {
             "authorities": [
                 {
-                    "id": each.authority_id,
-                    "since": instant(each.since_unix_s),
-                    "signing": each.is_signing,
+                    "id": authority.authority_id,
+                    "since": instant(authority.since_unix_s),
+                    "signing": authority.is_signing,
                 }
-                for each in self.reply.authorities
+                for authority in self.reply.authorities
             ],
             "nodes": list(self.reply.nodes),
             "users": list(self.reply.users),
@@ -68,5 +71,5 @@ class AuthorityView:
 
 
 def _names(names: tuple[str, ...]) -> str:
-    more = len(names) - _NAMED_MAX
-    return ", ".join(names[:_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+    more = len(names) - _NAMES_LISTED_MAX
+    return ", ".join(names[:_NAMES_LISTED_MAX]) + (f" and {more} more" if more > 0 else "")

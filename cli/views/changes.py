@@ -1,4 +1,4 @@
-"""Views of changes, made or planned, for `up`, `scale`, `diff` and others."""
+"""Formats applied and planned service changes, for `up`, `scale`, `diff` and others."""
 
 from __future__ import annotations
 
@@ -29,28 +29,28 @@ VALUE_SHOWN_MAX: Final = 60  # characters of one value in a line for people
 
 
 def change_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
-    """Return one line a service that a write changed, and those below it for each difference."""
+    """Return a line per changed service, followed by a line for each of its differences."""
     lines: list[str] = []
     for change in changes:
         revision = f" (revision {change.revision})" if change.revision else ""
         lines.append(f"{project}/{change.service} {word(change.kind)}{revision}")
-        lines += [f"    {_difference(each)}" for each in change.changes]
+        lines += [f"    {_format_difference(each)}" for each in change.changes]
     return lines
 
 
 def brief_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
-    """Return in one line how many services changed how, and below it what is to tell of them."""
-    counts = Counter(word(each.kind) for each in changes)
-    told = ", ".join(f"{count} {kind}" for kind, count in counts.items())
+    """Return a line that counts the changes by kind, then the services with differences."""
+    counts = Counter(word(change.kind) for change in changes)
+    summary = ", ".join(f"{count} {kind}" for kind, count in counts.items())
     return [
-        f"{project}: {told}",
-        *change_lines(project, [each for each in changes if each.changes]),
+        f"{project}: {summary}",
+        *change_lines(project, [change for change in changes if change.changes]),
     ]
 
 
 def update_lines(project: ProjectSpec, changes: Sequence[ServiceChange]) -> list[str]:
-    """Return how many tasks an update replaces, and how many at once: a plan has its first step."""
-    specs = {each.name: each for each in project.services}
+    """Return how many tasks each update replaces in all, as a plan shows only its first step."""
+    specs = {service.name: service for service in project.services}
     lines = []
     for change in changes:
         spec = specs.get(change.service)
@@ -63,13 +63,13 @@ def update_lines(project: ProjectSpec, changes: Sequence[ServiceChange]) -> list
     return lines
 
 
-def _difference(change: SpecChange) -> str:
-    after = _short(change.after) if change.after else "(not set)"
-    before = f"{_short(change.before)} → " if change.before else ""
+def _format_difference(change: SpecChange) -> str:
+    after = _shorten(change.after) if change.after else "(not set)"
+    before = f"{_shorten(change.before)} → " if change.before else ""
     return f"{change.path}: {before}{after}"
 
 
-def _short(text: str) -> str:
+def _shorten(text: str) -> str:
     line = " ".join(text.split())
     return line if len(line) <= VALUE_SHOWN_MAX else f"{line[: VALUE_SHOWN_MAX - 1]}…"
 
@@ -77,122 +77,124 @@ def _short(text: str) -> str:
 def pending_lines(pending: Sequence[PendingExplanation]) -> list[str]:
     """Return why slots are pending: the summary, nodes by reason, and what would help."""
     lines: list[str] = []
-    for each in pending:
-        slots = ", ".join(f"{slot.service}.{slot.slot}" for slot in each.slots[:10])
-        more = f" and {len(each.slots) - 10} more" if len(each.slots) > 10 else ""
-        lines.append(f"{slots}{more}: {each.summary}")
+    for explanation in pending:
+        slots = ", ".join(f"{slot.service}.{slot.slot}" for slot in explanation.slots[:10])
+        more = f" and {len(explanation.slots) - 10} more" if len(explanation.slots) > 10 else ""
+        lines.append(f"{slots}{more}: {explanation.summary}")
         lines += [
             f"    {count.text or counted(count.nodes, 'node') + f': {count.reason}'}"
-            for count in each.refusals
+            for count in explanation.refusals
         ]
-        if each.smallest_change:
-            lines.append(f"    {each.smallest_change}")
+        if explanation.smallest_change:
+            lines.append(f"    {explanation.smallest_change}")
     return lines
 
 
 def plain_pending(pending: Sequence[PendingExplanation]) -> list[dict[str, object]]:
-    """Return the same for programs, one object a group of slots."""
+    """Return the same as JSON values, one object per group of slots."""
     return [
         {
-            "slots": [f"{slot.project}/{slot.service}.{slot.slot}" for slot in each.slots],
-            "summary": each.summary,
+            "slots": [f"{slot.project}/{slot.service}.{slot.slot}" for slot in explanation.slots],
+            "summary": explanation.summary,
             "refusals": [
                 {"reason": count.reason, "nodes": count.nodes, "text": count.text}
-                for count in each.refusals
+                for count in explanation.refusals
             ],
-            "nodes": [{"node": node.node, "reasons": list(node.reasons)} for node in each.nodes],
-            "smallest_change": each.smallest_change,
+            "nodes": [
+                {"node": node.node, "reasons": list(node.reasons)} for node in explanation.nodes
+            ],
+            "smallest_change": explanation.smallest_change,
         }
-        for each in pending
+        for explanation in pending
     ]
 
 
 def _plain_changes(changes: Sequence[SpecChange]) -> list[dict[str, object]]:
     return [
         {
-            "path": each.path,
-            "before": each.before,
-            "after": each.after,
-            "replaces_tasks": each.replaces_tasks,
+            "path": change.path,
+            "before": change.before,
+            "after": change.after,
+            "replaces_tasks": change.replaces_tasks,
         }
-        for each in changes
+        for change in changes
     ]
 
 
 @dataclass(frozen=True, slots=True)
 class ChangesView:
-    """What a write did to services of a project."""
+    """The changes that a write made to a project's services."""
 
     project: str
     revision: int
     changes: Sequence[ServiceChange]
 
     def table(self) -> Table:
-        """Return one row a service."""
+        """Return one row per service."""
         return Table(
             ("SERVICE", "CHANGE", "REVISION"),
             tuple(
-                (f"{self.project}/{each.service}", word(each.kind), str(each.revision or ""))
-                for each in self.changes
+                (f"{self.project}/{change.service}", word(change.kind), str(change.revision or ""))
+                for change in self.changes
             ),
         )
 
     def plain(self) -> object:
-        """Return an object with one entry a service."""
+        """Return an object with one entry per service."""
         return {
             "project": self.project,
             "revision": self.revision,
             "services": [
                 {
-                    "service": each.service,
-                    "change": word(each.kind),
-                    "revision": each.revision,
-                    "old_revision": each.old_revision,
-                    "changes": _plain_changes(each.changes),
+                    "service": change.service,
+                    "change": word(change.kind),
+                    "revision": change.revision,
+                    "old_revision": change.old_revision,
+                    "changes": _plain_changes(change.changes),
                 }
-                for each in self.changes
+                for change in self.changes
             ],
         }
 
 
 @dataclass(frozen=True, slots=True)
 class PlanView:
-    """What the leader would do."""
+    """The actions that the leader would take, from a dry run."""
 
     actions: Sequence[PlannedAction]
     unplaced: Sequence[PendingExplanation] = ()
 
     def table(self) -> Table:
-        """Return one row an action."""
+        """Return one row per action."""
         return Table(
             ("SLOT", "ACTION", "FROM", "TO", "REASON"),
             tuple(
                 (
-                    f"{each.slot.project}/{each.slot.service}.{each.slot.slot}",
-                    word(each.kind),
-                    each.from_node,
-                    each.to_node,
-                    each.reason,
+                    f"{action.slot.project}/{action.slot.service}.{action.slot.slot}",
+                    word(action.kind),
+                    action.from_node,
+                    action.to_node,
+                    action.reason,
                 )
-                for each in self.actions
+                for action in self.actions
             ),
             has_notes=True,
         )
 
     def plain(self) -> object:
-        """Return an object with the actions and the slots for which there is no room."""
+        """Return an object with the actions and the slots that cannot be placed."""
         return {
             "actions": [
                 {
-                    "project": each.slot.project,
-                    "service": each.slot.service,
-                    "slot": each.slot.slot,
-                    "action": word(each.kind),
-                    "from": each.from_node,
-                    "to": each.to_node,
-                    "reason": each.reason,
+                    "project": action.slot.project,
+                    "service": action.slot.service,
+                    "slot": action.slot.slot,
+                    "action": word(action.kind),
+                    "from": action.from_node,
+                    "to": action.to_node,
+                    "reason": action.reason,
                 }
-                for each in self.actions
+                for action in self.actions
             ],
             "unplaced": plain_pending(self.unplaced),
         }
@@ -207,17 +209,17 @@ class DiffView:
     changes: Sequence[SpecChange]
 
     def table(self) -> Table:
-        """Return one row a difference."""
+        """Return one row per difference."""
         return Table(
             ("WHAT", f"REVISION {self.from_revision}", f"REVISION {self.to_revision}", "TASKS"),
             tuple(
                 (
-                    each.path,
-                    each.before,
-                    each.after,
-                    "replaced" if each.replaces_tasks else "kept",
+                    change.path,
+                    change.before,
+                    change.after,
+                    "replaced" if change.replaces_tasks else "kept",
                 )
-                for each in self.changes
+                for change in self.changes
             ),
         )
 

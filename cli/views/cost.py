@@ -1,7 +1,7 @@
-"""What projects cost, by the prices that machines have as labels, and the view of it.
+"""Computes and formats each project's cost from the `price` labels of the nodes.
 
-A project pays for its share of each machine that it runs on: the larger of its shares of CPU and
-memory, as reserved. What nobody has reserved is nobody's.
+A project pays for its share of each node that it runs on: the larger of its reserved shares of CPU
+and memory. Unreserved capacity is charged to no project.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ __all__ = ["CostView", "cost_of", "price_of"]
 
 PRICE_LABEL: Final = "price"
 HOURS_A_MONTH: Final = 730
-_NOTHING: Final = ResourceReservations()
+_NO_RESERVATIONS: Final = ResourceReservations()
 
 
 @dataclass(frozen=True, slots=True)
 class CostView:
-    """What projects cost an hour.
+    """The hourly cost of each project.
 
     Attributes:
-        projects: By name: the number of machines that it runs on, and its part of their price.
-        total: The price of all machines.
-        spare: Machines that could go, with their prices.
+        projects: By name: the number of nodes that it runs on, and its share of their price.
+        total: The price of all nodes.
+        spare: The nodes that could be removed, with their prices.
     """
 
     projects: Mapping[str, tuple[int, float]]
@@ -46,7 +46,7 @@ class CostView:
         return max(0.0, self.total - sum(price for _, price in self.projects.values()))
 
     def table(self) -> Table:
-        """Return one row a project, then what is not used, and all."""
+        """Return one row per project, then what is not used, and all."""
         rows = [(name, str(count), price) for name, (count, price) in sorted(self.projects.items())]
         rows += [("(not used)", "", self.unused), ("(all)", "", self.total)]
         return Table(
@@ -102,24 +102,24 @@ def cost_of(
         node = known.get(task.node_id) if task.node_id is not None else None
         if node is None or node.info is None:
             continue
-        asked = reservations.get(task.slot.service_key, _NOTHING)
-        shares[node.record.node_id][task.slot.project] += _share(asked, node.info.capacity)
+        reserved = reservations.get(task.slot.service_key, _NO_RESERVATIONS)
+        shares[node.record.node_id][task.slot.project] += _share(reserved, node.info.capacity)
     projects: dict[str, tuple[int, float]] = {}
     for node_id, parts in shares.items():
-        whole = max(1.0, sum(parts.values()))  # what is overcommitted is shared
+        total_share = max(1.0, sum(parts.values()))  # what is overcommitted is shared
         price = price_of(known[node_id]) or 0.0
         for project, part in parts.items():
             count, cost = projects.get(project, (0, 0.0))
-            projects[project] = (count + 1, cost + price * part / whole)
+            projects[project] = (count + 1, cost + price * part / total_share)
     prices = {node.record.name: price_of(node) or 0.0 for node in known.values()}
     managers = {node.record.name for node in known.values() if node.record.is_manager}
     spare = {name: prices[name] for name in freed if name in prices and name not in managers}
     return CostView(projects, sum(prices.values()), spare)
 
 
-def _share(asked: ResourceReservations, capacity: NodeCapacity) -> float:
+def _share(reserved: ResourceReservations, capacity: NodeCapacity) -> float:
     """Return the larger of a task's shares of CPU and memory."""
-    cpu_millis, memory_bytes = asked.counted
+    cpu_millis, memory_bytes = reserved.counted
     return max(
         cpu_millis / max(capacity.cpu_millis, 1), memory_bytes / max(capacity.memory_bytes, 1)
     )

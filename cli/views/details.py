@@ -1,4 +1,4 @@
-"""Views of single things: the cluster, one service, one name."""
+"""Formats the output of `dray status`, `dray explain` and `dray dns`."""
 
 from __future__ import annotations
 
@@ -31,29 +31,31 @@ if TYPE_CHECKING:
         Rollout,
     )
 
-_TWO_SERVERS = "both of the 2 servers must run for changes; with a third one, any of them may fail"
+_TWO_MEMBERS_WARNING = (
+    "both of the 2 servers must run for changes; with a third one, any of them may fail"
+)
 
 __all__ = ["DnsView", "ExplainView", "StatusView"]
 
 
 @dataclass(frozen=True, slots=True)
 class StatusView:
-    """How the cluster is; `now_s` is the wall clock."""
+    """The cluster's status; `now_s` is the wall clock."""
 
     reply: GetStatusResponse
     now_s: float
 
     def table(self) -> Table:
-        """Return one row a fact."""
+        """Return one row per fact."""
         reply = self.reply
         rows = [
             ("cluster", reply.header.cluster_id or ""),
             ("leader", self._leader()),
             *(("etcd", _etcd_text(server)) for server in reply.etcd),
-            *((("etcd", _TWO_SERVERS),) if len(reply.etcd) == 2 else ()),
-            ("nodes", ", ".join(f"{each.count} {word(each.condition)}" for each in reply.nodes)),
+            *((("etcd", _TWO_MEMBERS_WARNING),) if len(reply.etcd) == 2 else ()),
+            ("nodes", ", ".join(f"{count.count} {word(count.condition)}" for count in reply.nodes)),
             ("slots", slots_text(reply.slots)),
-            ("last round", self._round()),
+            ("last round", self._last_round()),
         ]
         if reply.orphans:
             text = f"{reply.orphans} containers do not belong to the cluster: `dray node orphans`"
@@ -69,21 +71,21 @@ class StatusView:
         term = f"epoch {leader.epoch.generation}.{leader.epoch.create_revision}"
         return f"{leader.address or leader.scheduler_id}, {term}, for {since or 'an unknown time'}"
 
-    def _round(self) -> str:
-        done = self.reply.last_round
-        if done is None:
+    def _last_round(self) -> str:
+        latest = self.reply.last_round
+        if latest is None:
             return ""
         numbers = (
-            f"{done.created} created, {done.stopped} stopped, {done.moved} moved, "
-            f"{done.unplaced} without room"
+            f"{latest.created} created, {latest.stopped} stopped, {latest.moved} moved, "
+            f"{latest.unplaced} without room"
         )
-        since = age(done.unix_s, self.now_s)
-        return f"{since} ago in {done.duration_s * 1000:.0f} ms ({done.reason}): {numbers}"
+        since = age(latest.unix_s, self.now_s)
+        return f"{since} ago in {latest.duration_s * 1000:.0f} ms ({latest.reason}): {numbers}"
 
     def plain(self) -> object:
         """Return an object."""
         reply = self.reply
-        leader, done = reply.leader, reply.last_round
+        leader, last_round = reply.leader, reply.last_round
         return {
             "cluster_id": reply.header.cluster_id or "",
             "generation": reply.header.generation,
@@ -97,28 +99,28 @@ class StatusView:
             },
             "schedulers": [
                 {
-                    "scheduler_id": each.scheduler_id,
-                    "address": str(each.address or ""),
-                    "version": each.version,
-                    "is_leader": each.is_leader,
+                    "scheduler_id": scheduler.scheduler_id,
+                    "address": str(scheduler.address or ""),
+                    "version": scheduler.version,
+                    "is_leader": scheduler.is_leader,
                 }
-                for each in reply.schedulers
+                for scheduler in reply.schedulers
             ],
             "etcd": [_etcd_plain(server) for server in reply.etcd],
-            "nodes": {word(each.condition): each.count for each in reply.nodes},
-            "slots": {word(each.state): each.count for each in reply.slots},
+            "nodes": {word(count.condition): count.count for count in reply.nodes},
+            "slots": {word(count.state): count.count for count in reply.slots},
             "crash_looping": sum(count.crash_looping for count in reply.slots),
             "last_round": None
-            if done is None
+            if last_round is None
             else {
-                "time": instant(done.unix_s),
-                "duration_s": done.duration_s,
-                "created": done.created,
-                "stopped": done.stopped,
-                "moved": done.moved,
-                "unplaced": done.unplaced,
-                "conflicts": done.conflicts,
-                "reason": done.reason,
+                "time": instant(last_round.unix_s),
+                "duration_s": last_round.duration_s,
+                "created": last_round.created,
+                "stopped": last_round.stopped,
+                "moved": last_round.moved,
+                "unplaced": last_round.unplaced,
+                "conflicts": last_round.conflicts,
+                "reason": last_round.reason,
             },
             "orphans": reply.orphans,
             "problems": list(reply.problems),
@@ -149,16 +151,19 @@ def _etcd_plain(server: EtcdStatus) -> dict[str, object]:
 
 
 def _canary_lines(rollout: Rollout, name: str) -> list[str]:
-    """Return what a canary update sees of its requests, and how to go on."""
+    """Return a canary update's request counts, and the commands that continue or revert it."""
     if rollout.canary is None:
         return []
-    ways = f"`dray promote {name}` continues now, `dray revert {name}` rolls back"
-    return [*filter(None, (requests_text(rollout),)), *([] if rollout.canary.is_held else [ways])]
+    next_commands = f"`dray promote {name}` continues now, `dray revert {name}` rolls back"
+    return [
+        *filter(None, (requests_text(rollout),)),
+        *([] if rollout.canary.is_held else [next_commands]),
+    ]
 
 
 @dataclass(frozen=True, slots=True)
 class ExplainView:
-    """Why a service is not as it was asked to be."""
+    """The explanation of why a service has not converged."""
 
     reply: ExplainServiceResponse
 
@@ -172,7 +177,7 @@ class ExplainView:
             name = f"{record.project}/{record.spec.name}"
             lines.append(f"{name}: {counts or 'no slots'} of {service.desired}")
             for mode, where in (("INGRESS", "every node"), ("HOST", "the nodes that run it")):
-                if ports := [each for each in record.spec.ports if each.mode.name == mode]:
+                if ports := [port for port in record.spec.ports if port.mode.name == mode]:
                     lines.append(f"published on {where}: {ports_text(ports)}")
             if service.rollout is not None and service.rollout.message:
                 lines.append(f"rollout: {service.rollout.message}")
@@ -180,13 +185,15 @@ class ExplainView:
             lines += scaling_lines(self.reply.scaling, service.desired)
         pending = self.reply.pending
         lines += pending_lines(pending)
-        for each in pending:
-            lines += [f"    {node.node}: {'; '.join(node.reasons)}" for node in each.nodes]
+        for explanation in pending:
+            lines += [f"    {node.node}: {'; '.join(node.reasons)}" for node in explanation.nodes]
         for restarting in self.reply.restarting:
             lines += _restart_lines(restarting)
         if service is not None:
             known = "\n".join(lines)
-            known += "".join(f"{each.summary}. {each.smallest_change}" for each in pending)
+            known += "".join(
+                f"{explanation.summary}. {explanation.smallest_change}" for explanation in pending
+            )
             lines += [problem for problem in service.problems if problem not in known]
         if self.reply.job is not None:
             lines += job_lines(self.reply.job)
@@ -195,7 +202,7 @@ class ExplainView:
         return lines
 
     def table(self) -> Table:
-        """Return one row a line."""
+        """Return one row per line."""
         return Table(("EXPLANATION",), tuple((line,) for line in self.lines()))
 
     def plain(self) -> object:
@@ -216,9 +223,9 @@ class ExplainView:
             "job": None if self.reply.job is None else plain_job(self.reply.job),
             "restarting": [
                 {
-                    "slot": each.slot.slot,
-                    "task_id": each.task_id,
-                    "node": each.node,
+                    "slot": restart.slot.slot,
+                    "task_id": restart.task_id,
+                    "node": restart.node,
                     "attempts": [
                         {
                             "attempt": attempt.attempt,
@@ -227,11 +234,11 @@ class ExplainView:
                             "reason": attempt.reason,
                             "since": instant(attempt.since_unix_s),
                         }
-                        for attempt in each.attempts
+                        for attempt in restart.attempts
                     ],
-                    "log_lines": [line.line.decode(errors="replace") for line in each.log_lines],
+                    "log_lines": [line.line.decode(errors="replace") for line in restart.log_lines],
                 }
-                for each in self.reply.restarting
+                for restart in self.reply.restarting
             ],
         }
 
@@ -242,7 +249,7 @@ def _restart_lines(restarting: RestartExplanation) -> list[str]:
     lines += [f"    {_attempt_text(attempt)}" for attempt in restarting.attempts]
     if restarting.log_lines:
         lines.append("    its last output:")
-        lines += [f"      {each.line.decode(errors='replace')}" for each in restarting.log_lines]
+        lines += [f"      {entry.line.decode(errors='replace')}" for entry in restarting.log_lines]
     return lines
 
 
@@ -254,7 +261,7 @@ def _attempt_text(attempt: AttemptReport) -> str:
 
 @dataclass(frozen=True, slots=True)
 class DnsView:
-    """What a node's DNS answers, and why."""
+    """A node's DNS response to a name, and the reasons for it."""
 
     reply: ExplainDnsResponse
 
@@ -269,20 +276,20 @@ class DnsView:
         return [head, *(f"  {record}" for record in answer.records)]
 
     def table(self) -> Table:
-        """Return one row an endpoint that was considered."""
+        """Return one row per endpoint that was considered."""
         endpoints = self.reply.answer.endpoints if self.reply.answer else ()
         return Table(
             ("ENDPOINT", "NODE", "ADDRESS", "USED", "WHY"),
             tuple(
                 (
-                    f"{each.endpoint.slot.project}/{each.endpoint.slot.service}"
-                    f".{each.endpoint.slot.slot}",
-                    each.node_name or each.node_id or "",
-                    each.endpoint.address or each.endpoint.address6,
-                    "yes" if each.is_used else "no",
-                    each.reason,
+                    f"{candidate.endpoint.slot.project}/{candidate.endpoint.slot.service}"
+                    f".{candidate.endpoint.slot.slot}",
+                    candidate.node_name or candidate.node_id or "",
+                    candidate.endpoint.address or candidate.endpoint.address6,
+                    "yes" if candidate.is_used else "no",
+                    candidate.reason,
                 )
-                for each in endpoints
+                for candidate in endpoints
             ),
         )
 
@@ -300,15 +307,15 @@ class DnsView:
             "records": list(answer.records),
             "endpoints": [
                 {
-                    "project": each.endpoint.slot.project,
-                    "service": each.endpoint.slot.service,
-                    "slot": each.endpoint.slot.slot,
-                    "task_id": each.endpoint.task_id,
-                    "node": each.node_name or each.node_id or "",
-                    "address": each.endpoint.address,
-                    "is_used": each.is_used,
-                    "reason": each.reason,
+                    "project": candidate.endpoint.slot.project,
+                    "service": candidate.endpoint.slot.service,
+                    "slot": candidate.endpoint.slot.slot,
+                    "task_id": candidate.endpoint.task_id,
+                    "node": candidate.node_name or candidate.node_id or "",
+                    "address": candidate.endpoint.address,
+                    "is_used": candidate.is_used,
+                    "reason": candidate.reason,
                 }
-                for each in answer.endpoints
+                for candidate in answer.endpoints
             ],
         }

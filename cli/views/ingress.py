@@ -1,4 +1,4 @@
-"""The view of the routes of the cluster's proxies."""
+"""Formats the ingress routes with their traffic and certificates."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ class IngressView:
     now_s: float
 
     def table(self) -> Table:
-        """Return one row a route."""
+        """Return one row per route."""
         rows = tuple(
             (
-                each.route.url,
-                f"{each.service.project}/{each.service.service}:{each.route.port}",
-                *_traffic(each.traffic),
-                self._certificate(each),
+                status.route.url,
+                f"{status.service.project}/{status.service.service}:{status.route.port}",
+                *_traffic(status.traffic),
+                self._certificate(status),
             )
-            for each in self.reply.routes
+            for status in self.reply.routes
         )
         return Table(
             ("URL", "SERVICE", "REQUESTS", "ERRORS", "P95", "CERTIFICATE"), rows, has_notes=True
@@ -47,33 +47,33 @@ class IngressView:
         if not status.ends_unix_s:
             return f"none yet: {status.problem}" if status.problem else f"waiting {by}"
         days = int((status.ends_unix_s - self.now_s) / _DAY_S)
-        held = f"{days} more days, {by}" if days >= 0 else f"expired, {by}"
-        return f"{held}; renewal fails: {status.problem}" if status.problem else held
+        validity = f"{days} more days, {by}" if days >= 0 else f"expired, {by}"
+        return f"{validity}; renewal fails: {status.problem}" if status.problem else validity
 
     def plain(self) -> object:
-        """Return an object; its names are kept from version to version."""
+        """Return an object; its keys are stable across versions."""
         return {
             "enabled": self.reply.is_enabled,
             "routes": [
                 {
-                    "url": each.route.url,
-                    "project": each.service.project,
-                    "service": each.service.service,
-                    "port": each.route.port,
-                    "issuer": each.issuer,
-                    "ends": instant(each.ends_unix_s) if each.ends_unix_s else None,
-                    "problem": each.problem,
-                    "requests_per_s": each.traffic and round(each.traffic.requests_per_s, 3),
-                    "errors_per_s": each.traffic and round(each.traffic.errors_per_s, 3),
-                    "p95_ms": each.traffic and round(1000 * each.traffic.p95_s, 1),
+                    "url": status.route.url,
+                    "project": status.service.project,
+                    "service": status.service.service,
+                    "port": status.route.port,
+                    "issuer": status.issuer,
+                    "ends": instant(status.ends_unix_s) if status.ends_unix_s else None,
+                    "problem": status.problem,
+                    "requests_per_s": status.traffic and round(status.traffic.requests_per_s, 3),
+                    "errors_per_s": status.traffic and round(status.traffic.errors_per_s, 3),
+                    "p95_ms": status.traffic and round(1000 * status.traffic.p95_s, 1),
                 }
-                for each in self.reply.routes
+                for status in self.reply.routes
             ],
         }
 
 
 def _traffic(traffic: RouteTraffic | None) -> tuple[str, str, str]:
-    """Return the requests a second, how many of them fail, and how long 95 % take at most."""
+    """Return the request rate, the error rate and the 95th percentile latency."""
     if traffic is None or not traffic.requests_per_s:
         return ("", "", "") if traffic is None else ("0/s", "", "")
     per_s = traffic.requests_per_s

@@ -1,4 +1,4 @@
-"""Views of what is installed: the cluster that `dray init` made, and versions."""
+"""Formats the result of `dray init` and the output of `dray version`."""
 
 from __future__ import annotations
 
@@ -59,10 +59,11 @@ class VersionsView:
     def table(self) -> Table:
         """Return one row for each program."""
         rows = tuple(
-            (each.component, each.version, each.python, each.platform) for each in self.components
+            (component.component, component.version, component.python, component.platform)
+            for component in self.components
         )
         return Table(("COMPONENT", "VERSION", "PYTHON", "PLATFORM"), rows)
 
     def plain(self) -> object:
         """Return a list of objects with the fields of `ComponentVersion`."""
-        return [asdict(each) for each in self.components]
+        return [asdict(component) for component in self.components]

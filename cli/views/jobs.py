@@ -1,4 +1,4 @@
-"""Jobs with their next and last runs."""
+"""Formats jobs with their schedules and recent runs."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ __all__ = ["JobsView", "job_lines", "plain_job"]
 
 @dataclass(frozen=True, slots=True)
 class JobsView:
-    """Jobs; `now_s` is the wall clock. Without `has_all` people see only each job's last run."""
+    """A list of jobs; without `has_all` the table shows only each job's last run."""
 
     jobs: Sequence[Job]
     now_s: float
     has_all: bool = False
 
     def table(self) -> Table:
-        """Return one row a run; a job that never ran has one too."""
+        """Return one row per run; a job that never ran has one too."""
         rows: list[tuple[str, ...]] = []
         for job in self.jobs:
             head = (f"{job.project}/{job.service}", _schedule(job), self._next(job))
@@ -61,12 +61,12 @@ class JobsView:
         return f"did not run {since} ago: {job.skipped_reason}" if since else ""
 
     def plain(self) -> object:
-        """Return one object a job, with its runs."""
+        """Return one object per job, with its runs."""
         return [plain_job(job) for job in self.jobs]
 
 
 def plain_job(job: Job) -> dict[str, object]:
-    """Return a job for programs."""
+    """Return a job as JSON values."""
     return {
         "project": job.project,
         "service": job.service,

@@ -1,4 +1,4 @@
-"""Views of lists, for `ls`, `node ls`, `events` and others."""
+"""Formats the lists of projects, nodes, gossip members, events, revisions and orphan containers."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ __all__ = [
 
 PORTS_SHOWN_MAX: Final = 50  # of a project
 
-# What became of an update, by the name of its state.
-_FAILED: Final = {
+# How a failed update is described, by the name of its state.
+_FAILED_ROLLOUT_TEXTS: Final = {
     "PAUSED": "update paused",
     "ROLLING_BACK": "being rolled back",
     "ROLLED_BACK": "rolled back",
@@ -57,39 +57,39 @@ class ProjectsView:
     now_s: float
 
     def table(self) -> Table:
-        """Return one row a project."""
+        """Return one row per project."""
         rows = tuple(
             (
-                each.name,
-                str(each.services),
-                "being removed" if each.is_removing else _counts(each.slots),
-                age(each.updated_unix_s, self.now_s),
-                str(sum(count.restarts for count in each.slots)),
-                ports_text(each.ports[:PORTS_SHOWN_MAX])
-                + (", …" if len(each.ports) > PORTS_SHOWN_MAX else ""),
+                project.name,
+                str(project.services),
+                "being removed" if project.is_removing else _counts(project.slots),
+                age(project.updated_unix_s, self.now_s),
+                str(sum(count.restarts for count in project.slots)),
+                ports_text(project.ports[:PORTS_SHOWN_MAX])
+                + (", …" if len(project.ports) > PORTS_SHOWN_MAX else ""),
             )
-            for each in self.projects
+            for project in self.projects
         )
         return Table(
             ("PROJECT", "SERVICES", "SLOTS", "CHANGED", "RESTARTS", "PORTS"), rows, has_notes=True
         )
 
     def plain(self) -> object:
-        """Return one object a project."""
+        """Return one object per project."""
         return [
             {
-                "name": each.name,
-                "services": each.services,
-                "slots": {word(count.state): count.count for count in each.slots},
-                "is_removing": each.is_removing,
-                "created": instant(each.created_unix_s),
-                "updated": instant(each.updated_unix_s),
-                "revision": each.revision,
-                "ports": plain_ports(each.ports),
-                "restarts": sum(count.restarts for count in each.slots),
-                "crash_looping": sum(count.crash_looping for count in each.slots),
+                "name": project.name,
+                "services": project.services,
+                "slots": {word(count.state): count.count for count in project.slots},
+                "is_removing": project.is_removing,
+                "created": instant(project.created_unix_s),
+                "updated": instant(project.updated_unix_s),
+                "revision": project.revision,
+                "ports": plain_ports(project.ports),
+                "restarts": sum(count.restarts for count in project.slots),
+                "crash_looping": sum(count.crash_looping for count in project.slots),
             }
-            for each in self.projects
+            for project in self.projects
         ]
 
 
@@ -100,7 +100,7 @@ class NodesView:
     nodes: Sequence[Node]
 
     def table(self) -> Table:
-        """Return one row a node."""
+        """Return one row per node."""
         return Table(
             (
                 *("NODE", "ROLE", "CONDITION", "AVAILABILITY", "ADDRESS", "TASKS"),
@@ -125,7 +125,7 @@ class NodesView:
         )
 
     def plain(self) -> object:
-        """Return one object a node; its names are kept from version to version."""
+        """Return one object per node; its keys are stable across versions."""
         return [self._plain(node) for node in self.nodes]
 
     def _plain(self, node: Node) -> dict[str, object]:
@@ -162,101 +162,101 @@ def _role(node: Node) -> str:
 
 @dataclass(frozen=True, slots=True)
 class MembersView:
-    """What one node's gossip holds of all members."""
+    """The members in one node's gossip table."""
 
     members: Sequence[GossipMember]
 
     def table(self) -> Table:
-        """Return one row a member."""
+        """Return one row per member."""
         return Table(
             ("MEMBER", "STATE", "SEEN", "HEARD", "CONTACT", "RTT", "LIFE", "INC", "FLAPS"),
             tuple(
                 (
-                    each.name or each.node_id,
-                    word(each.state),
-                    word(each.seen),
-                    word(each.heard),
-                    "" if each.last_contact_s is None else f"{each.last_contact_s:.1f} s",
-                    "" if each.rtt_s is None else f"{each.rtt_s * 1000:.1f} ms",
-                    str(each.life),
-                    str(each.incarnation),
-                    str(each.flaps),
+                    member.name or member.node_id,
+                    word(member.state),
+                    word(member.seen),
+                    word(member.heard),
+                    "" if member.last_contact_s is None else f"{member.last_contact_s:.1f} s",
+                    "" if member.rtt_s is None else f"{member.rtt_s * 1000:.1f} ms",
+                    str(member.life),
+                    str(member.incarnation),
+                    str(member.flaps),
                 )
-                for each in self.members
+                for member in self.members
             ),
         )
 
     def plain(self) -> object:
-        """Return one object a member."""
+        """Return one object per member."""
         return [
             {
-                "id": each.node_id,
-                "name": each.name,
-                "address": str(each.address or ""),
-                "life": each.life,
-                "incarnation": each.incarnation,
-                "state": word(each.state),
-                "seen": word(each.seen),
-                "heard": word(each.heard),
-                "heard_from": each.heard_from or "",
-                "last_contact_s": each.last_contact_s,
-                "rtt_s": each.rtt_s,
-                "flaps": each.flaps,
-                "since_s": each.since_s,
+                "id": member.node_id,
+                "name": member.name,
+                "address": str(member.address or ""),
+                "life": member.life,
+                "incarnation": member.incarnation,
+                "state": word(member.state),
+                "seen": word(member.seen),
+                "heard": word(member.heard),
+                "heard_from": member.heard_from or "",
+                "last_contact_s": member.last_contact_s,
+                "rtt_s": member.rtt_s,
+                "flaps": member.flaps,
+                "since_s": member.since_s,
             }
-            for each in self.members
+            for member in self.members
         ]
 
 
 @dataclass(frozen=True, slots=True)
 class EventsView:
-    """What happened, oldest first; `now_s` is the wall clock."""
+    """Cluster events, oldest first; `now_s` is the wall clock."""
 
     events: Sequence[Event]
     now_s: float
 
     def table(self) -> Table:
-        """Return one row an event."""
+        """Return one row per event."""
         return Table(
             ("AGE", "LEVEL", "SUBJECT", "WHAT"),
             tuple(
                 (
-                    age(each.unix_s, self.now_s),
-                    word(each.level),
-                    each.subject,
-                    f"{each.message} (by {each.by})" if each.by else each.message,
+                    age(event.unix_s, self.now_s),
+                    word(event.level),
+                    event.subject,
+                    f"{event.message} (by {event.by})" if event.by else event.message,
                 )
-                for each in self.events
+                for event in self.events
             ),
         )
 
     def plain(self) -> list[dict[str, object]]:
-        """Return one object an event."""
+        """Return one object per event."""
         return [
             {
-                "sequence": each.sequence,
-                "time": instant(each.unix_s),
-                "kind": word(each.kind),
-                "level": word(each.level),
-                "subject": each.subject,
-                "message": each.message,
-                "reason": each.reason,
-                "by": each.by,
-                "fields": dict(each.fields),
+                "sequence": event.sequence,
+                "time": instant(event.unix_s),
+                "kind": word(event.kind),
+                "level": word(event.level),
+                "subject": event.subject,
+                "message": event.message,
+                "reason": event.reason,
+                "by": event.by,
+                "fields": dict(event.fields),
             }
-            for each in self.events
+            for event in self.events
         ]
 
 
 @dataclass(frozen=True, slots=True)
 class HistoryView:
-    """The kept revisions of a service, newest first.
+    """The stored revisions of a service, newest first.
 
     Attributes:
-        revisions: They.
-        now_s: Wall clock.
-        tasks: The tasks of the service.
-        rollout: How its last update went; None: there never was one.
+        revisions: The revisions.
+        now_s: The wall clock.
+        tasks: The service's tasks.
+        rollout: Its last update; None if there never was one.
     """
 
     revisions: Sequence[ServiceRecord]
@@ -265,19 +265,19 @@ class HistoryView:
     rollout: Rollout | None = None
 
     def table(self) -> Table:
-        """Return one row a revision."""
+        """Return one row per revision."""
         return Table(
             ("REVISION", "AGE", "BY", "IMAGE", "REPLICAS", "NOTE"),
             tuple(
                 (
-                    str(each.revision),
-                    age(each.created_unix_s, self.now_s),
-                    each.by,
-                    short_digests(each.spec.pinned_image.reference),
-                    str(each.spec.mode.replicas),
-                    ", ".join(self._notes(each)),
+                    str(revision.revision),
+                    age(revision.created_unix_s, self.now_s),
+                    revision.by,
+                    short_digests(revision.spec.pinned_image.reference),
+                    str(revision.spec.mode.replicas),
+                    ", ".join(self._notes(revision)),
                 )
-                for each in self.revisions
+                for revision in self.revisions
             ),
             has_notes=True,
             optional=("BY", "IMAGE"),
@@ -285,9 +285,9 @@ class HistoryView:
 
     def _notes(self, record: ServiceRecord) -> list[str]:
         notes = []
-        if running := self._running(record):
+        if running := self._task_count(record):
             notes.append(f"{counted(running, 'task')} {'run' if running > 1 else 'runs'} it")
-        if (share := self._share(record)) is not None:
+        if (share := self._traffic_percent(record)) is not None:
             notes.append(f"gets {share} % of the traffic")
         if failure := self._failure(record):
             notes.append(f"failed, {failure}")
@@ -299,15 +299,15 @@ class HistoryView:
             notes.append(f"reverted to {record.reverted_from}")
         return notes
 
-    def _running(self, record: ServiceRecord) -> int:
+    def _task_count(self, record: ServiceRecord) -> int:
         return sum(
-            each.task_id is not None and revision_of(each) == record.revision for each in self.tasks
+            task.task_id is not None and revision_of(task) == record.revision for task in self.tasks
         )
 
-    def _share(self, record: ServiceRecord) -> int | None:
+    def _traffic_percent(self, record: ServiceRecord) -> int | None:
         """Return the share of the traffic of a revision, during a canary update."""
         shares = [
-            each.traffic_percent for each in self.tasks if revision_of(each) == record.revision
+            task.traffic_percent for task in self.tasks if revision_of(task) == record.revision
         ]
         return shares[0] if shares else None
 
@@ -319,57 +319,59 @@ class HistoryView:
         rollout = self.rollout
         if rollout is None or rollout.to_revision != record.revision:
             return ""
-        return _FAILED.get(rollout.state.name, "")
+        return _FAILED_ROLLOUT_TEXTS.get(rollout.state.name, "")
 
     def plain(self) -> object:
-        """Return one object a revision."""
+        """Return one object per revision."""
         return [
             {
-                "project": each.project,
-                "service": each.spec.name,
-                "revision": int(each.revision),
-                "created": instant(each.created_unix_s),
-                "by": each.by,
-                "image": each.spec.task.container.image.reference,
-                "image_digest": each.spec.image_pin.digest if each.spec.image_pin else None,
-                "mode": word(each.spec.mode.kind),
-                "replicas": each.spec.mode.replicas,
-                "reverted_from": each.reverted_from,
-                "vip": each.vip,
-                "tasks": self._running(each),
-                "is_failed": self._is_failed(each),
-                "outcome": word(each.outcome),
-                "traffic_percent": self._share(each),
+                "project": revision.project,
+                "service": revision.spec.name,
+                "revision": int(revision.revision),
+                "created": instant(revision.created_unix_s),
+                "by": revision.by,
+                "image": revision.spec.task.container.image.reference,
+                "image_digest": revision.spec.image_pin.digest if revision.spec.image_pin else None,
+                "mode": word(revision.spec.mode.kind),
+                "replicas": revision.spec.mode.replicas,
+                "reverted_from": revision.reverted_from,
+                "vip": revision.vip,
+                "tasks": self._task_count(revision),
+                "is_failed": self._is_failed(revision),
+                "outcome": word(revision.outcome),
+                "traffic_percent": self._traffic_percent(revision),
             }
-            for each in self.revisions
+            for revision in self.revisions
         ]
 
 
 @dataclass(frozen=True, slots=True)
 class OrphansView:
-    """Containers that no assignment explains, by the names of their nodes."""
+    """Orphan containers, which belong to no assigned task, by node name."""
 
     found: Sequence[tuple[str, Sequence[Orphan]]]
 
     def table(self) -> Table:
-        """Return one row a container."""
+        """Return one row per container."""
         rows = tuple(
-            (str(each["slot"]), str(each["node"]), str(each["state"])) for each in self._plain()
+            (str(row["slot"]), str(row["node"]), str(row["state"])) for row in self._plain()
         )
         return Table(("SLOT", "NODE", "STATE"), rows)
 
     def plain(self) -> object:
-        """Return one object a container."""
+        """Return one object per container."""
         return self._plain()
 
     def _plain(self) -> list[dict[str, object]]:
         return [
             {
-                "slot": f"{at.project}/{at.service}.{at.slot}" if (at := each.slot) else "",
-                "task_id": each.task_id,
+                "slot": f"{slot.project}/{slot.service}.{slot.slot}"
+                if (slot := orphan.slot)
+                else "",
+                "task_id": orphan.task_id,
                 "node": node,
-                "state": word(each.attempt.state) if each.attempt else "",
+                "state": word(orphan.attempt.state) if orphan.attempt else "",
             }
             for node, orphans in self.found
-            for each in orphans
+            for orphan in orphans
         ]

@@ -1,4 +1,4 @@
-"""The text of one log line."""
+"""Decodes container log lines and formats them with a slot prefix and a timestamp."""
 
 from __future__ import annotations
 
@@ -14,34 +14,34 @@ if TYPE_CHECKING:
 
 __all__ = ["LineDecoder", "LinePrinter"]
 
-_Writer: TypeAlias = "tuple[TaskId, int, LogStream | None]"
+_LogSource: TypeAlias = "tuple[TaskId, int, LogStream | None]"
 _Utf8: Final = codecs.getincrementaldecoder("utf-8")
 _COLORS: Final = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)  # of terminals; red is for errors
 _PREFIX_MIN: Final = 12  # characters: short names line up
 
 
 class LineDecoder:
-    """Decodes lines; Docker cuts long ones anywhere, also within a character."""
+    """Decodes log lines as UTF-8; Docker splits long lines anywhere, even within a character."""
 
     def __init__(self) -> None:
-        """Have no open line."""
-        self._open: dict[_Writer, codecs.IncrementalDecoder] = {}
+        """Start without partial lines."""
+        self._partial: dict[_LogSource, codecs.IncrementalDecoder] = {}
 
     def text(self, line: LogLine) -> str:
         """Return the text of a line, or of one part of it."""
-        writer = _writer(line)
-        decoder = self._open.pop(writer, None) or _Utf8("replace")
+        source = _source_of(line)
+        decoder = self._partial.pop(source, None) or _Utf8("replace")
         if line.is_partial:
-            self._open[writer] = decoder
+            self._partial[source] = decoder
         return decoder.decode(line.line, not line.is_partial)
 
 
-def _writer(line: LogLine) -> _Writer:
+def _source_of(line: LogLine) -> _LogSource:
     return line.task_id, line.attempt, line.stream
 
 
 class LinePrinter:
-    """Writes lines, each with who wrote it, in a colour that is the same for one slot."""
+    """Formats log lines, each prefixed with its slot in a colour that is stable per slot."""
 
     def __init__(self, *, has_prefix: bool, has_time: bool, is_color: bool) -> None:
         """Choose what comes before a line."""
@@ -49,25 +49,25 @@ class LinePrinter:
         self._has_time = has_time
         self._is_color = is_color
         self._width = _PREFIX_MIN
-        self._open: _Writer | None = None  # whose line has no end yet
+        self._partial: _LogSource | None = None  # the source of an unterminated line
         self._decoder = LineDecoder()
 
     def text(self, line: LogLine) -> str:
-        """Return a line as it is written; parts of one long line follow one another.
+        """Format a line; the parts of one long line are joined.
 
-        The last words of a process may have no end.
+        A process's last output may lack a newline.
         """
-        writer, body = _writer(line), self._decoder.text(line)
+        source, body = _source_of(line), self._decoder.text(line)
         head = ""
-        if self._open != writer:
-            head = ("\n" if self._open else "") + self._head(line)
+        if self._partial != source:
+            head = ("\n" if self._partial else "") + self._prefix(line)
         if line.is_partial:
-            self._open = writer
+            self._partial = source
             return head + body
-        self._open = None
+        self._partial = None
         return f"{head}{body}\n"
 
-    def _head(self, line: LogLine) -> str:
+    def _prefix(self, line: LogLine) -> str:
         head = ""
         if self._has_prefix:
             slot = line.slot

@@ -1,4 +1,4 @@
-"""The view of moves that even out the nodes."""
+"""Formats the result of a rebalancing run."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["RunView"]
 
 @dataclass(frozen=True, slots=True)
 class RunView:
-    """What came of moves that belong together."""
+    """The result of one rebalancing run."""
 
     run: RebalanceRun
 

@@ -1,4 +1,4 @@
-"""Views of how services are scaled automatically."""
+"""Formats a service's autoscaling state: its bounds and each target's recommendation."""
 
 from __future__ import annotations
 
@@ -18,18 +18,27 @@ def scaling_lines(scaling: ServiceScaling | None, desired: int) -> list[str]:
     if scaling is None:
         return []
     head = f"scaled automatically, {scaling.replicas_min} to {scaling.replicas_max} replicas"
-    wished = [wish.replicas for wish in scaling.wishes if wish.replicas is not None]
-    is_known = len(wished) == len(scaling.wishes)
-    if is_known and max(wished, default=desired) < desired > scaling.replicas_min:
+    recommended = [
+        recommendation.replicas
+        for recommendation in scaling.wishes
+        if recommendation.replicas is not None
+    ]
+    is_known = len(recommended) == len(scaling.wishes)
+    if is_known and max(recommended, default=desired) < desired > scaling.replicas_min:
         head += "; it shrinks when its load has needed fewer for 5 minutes"
-    return [head, *(f"    {_wish_line(wish)}" for wish in scaling.wishes)]
+    return [
+        head,
+        *(f"    {_recommendation_line(recommendation)}" for recommendation in scaling.wishes),
+    ]
 
 
-def _wish_line(wish: ScalingWish) -> str:
-    if wish.measured is None or wish.replicas is None:
-        return f"{wish.target}: unknown, as {wish.problem}; the service does not shrink meanwhile"
-    numbers = f"{wish.measured:.4g} for each replica, the target is {wish.goal:.4g}"
-    return f"{wish.target}: {numbers}: asks for {counted(wish.replicas, 'replica')}"
+def _recommendation_line(advice: ScalingWish) -> str:
+    if advice.measured is None or advice.replicas is None:
+        return (
+            f"{advice.target}: unknown, as {advice.problem}; the service does not shrink meanwhile"
+        )
+    numbers = f"{advice.measured:.4g} for each replica, the target is {advice.goal:.4g}"
+    return f"{advice.target}: {numbers}: asks for {counted(advice.replicas, 'replica')}"
 
 
 def plain_scaling(scaling: ServiceScaling | None) -> object:

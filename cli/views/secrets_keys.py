@@ -1,4 +1,4 @@
-"""The view of the keys that secrets are sealed with."""
+"""Formats the keys that encrypt secrets, and the progress of a key rotation."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ __all__ = ["SecretsKeysView"]
 
 @dataclass(frozen=True, slots=True)
 class SecretsKeysView:
-    """The keys, and how far a replacement is; `now_s` is the wall clock."""
+    """The keys and the rotation's progress; `now_s` is the wall clock."""
 
     reply: GetSecretsKeysResponse
     now_s: float
 
     def table(self) -> Table:
-        """Return one row a key, then what is left to do."""
+        """Return one row per key, then what is left to do."""
         reply = self.reply
-        rows = [(f"key {each.number:08x}", self._state(each)) for each in reply.keys]
+        rows = [(f"key {key.number:08x}", self._state(key)) for key in reply.keys]
         rows.append(("values to encrypt again", str(reply.left) if reply.left else "nothing"))
         if reply.schedulers:
             rows.append(("schedulers without the newest key", ", ".join(reply.schedulers)))
         return Table(("WHAT", "HOW"), tuple(rows))
 
     def _state(self, key: SecretsKey) -> str:
-        seals = "encrypts and decrypts" if key.is_sealing else "opens"
+        role = "encrypts and decrypts" if key.is_sealing else "opens"
         if not key.created_unix_s:
-            return f"{seals}; the first key"
-        return f"{seals}; created {age(key.created_unix_s, self.now_s)} ago"
+            return f"{role}; the first key"
+        return f"{role}; created {age(key.created_unix_s, self.now_s)} ago"
 
     def plain(self) -> object:
-        """Return an object; its names are kept from version to version."""
+        """Return an object; its keys are stable across versions."""
         return {
             "keys": [
                 {
-                    "id": f"{each.number:08x}",
-                    "created": instant(each.created_unix_s) if each.created_unix_s else None,
-                    "sealing": each.is_sealing,
+                    "id": f"{key.number:08x}",
+                    "created": instant(key.created_unix_s) if key.created_unix_s else None,
+                    "sealing": key.is_sealing,
                 }
-                for each in self.reply.keys
+                for key in self.reply.keys
             ],
             "left": self.reply.left,
             "schedulers": list(self.reply.schedulers),

@@ -1,4 +1,4 @@
-"""Shows how a Docker Swarm moves to dray."""
+"""Formats the plan and the result of a migration from Docker Swarm."""
 
 from __future__ import annotations
 
@@ -30,16 +30,16 @@ class SwarmPlanView:
         rows = []
         for number, step in enumerate(self.plan.steps, 1):
             for stack in step:
-                for each in stack.services:
-                    reason = f": {each.reason}" if each.reason else ""
+                for service in stack.services:
+                    reason = f": {service.reason}" if service.reason else ""
                     rows.append(
                         (
                             str(number),
-                            f"{stack.project}/{each.name}",
-                            each.count,
-                            ", ".join(each.nodes),
-                            ", ".join(each.ports),
-                            f"{_MOVES[each.move.value]}{reason}",
+                            f"{stack.project}/{service.name}",
+                            service.count,
+                            ", ".join(service.nodes),
+                            ", ".join(service.ports),
+                            f"{_MOVES[service.move.value]}{reason}",
                         )
                     )
         return Table(("STEP", "SERVICE", "REPLICAS", "DATA ON", "PORTS", "MOVES"), tuple(rows))

@@ -1,7 +1,7 @@
-"""The base of all views: a table for people, plain values for programs.
+"""Defines the `View` protocol for command output, and the `Table` that views produce.
 
-A view knows two forms of itself: a table for people, and plain values for programs. Names in the
-plain form are kept from version to version; the table may change.
+A view has two forms: a table for people, and JSON values for programs. The keys of the JSON form
+are stable across versions; the table may change.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ class Table:
 
 
 class View(Protocol):
-    """Something that can be shown."""
+    """A command's result, printable as a table, JSON or YAML."""
 
     def table(self) -> Table:
         """Return the form for people."""
         ...
 
     def plain(self) -> object:
-        """Return the form for programs: dicts, lists, texts, numbers, booleans and None."""
+        """Return the JSON form: dicts, lists, strings, numbers, booleans and None."""
         ...

@@ -1,4 +1,4 @@
-"""The view of slots and their tasks, for `dray ps`."""
+"""Formats slots and their tasks for `dray ps`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class TasksView:
     now_s: float
 
     def table(self) -> Table:
-        """Return one row a slot."""
+        """Return one row per slot."""
         return Table(
             (
                 *("SLOT", "STATE", "NODE", "REV", "SINCE", "RESTARTS"),
@@ -52,7 +52,7 @@ class TasksView:
         )
 
     def plain(self) -> object:
-        """Return one object a slot; its names are kept from version to version."""
+        """Return one object per slot; its keys are stable across versions."""
         return [self._plain(task) for task in self.tasks]
 
     def _plain(self, task: Task) -> dict[str, object]:
@@ -94,7 +94,7 @@ def restarts_of(task: Task) -> int:
 
 
 def _is_reported(task: Task) -> bool:
-    """Return whether the report of a task is about the present."""
+    """Return whether a task's report reflects its current state."""
     return task.state.name != "UNKNOWN" and not task.is_replaced
 
 
@@ -111,6 +111,6 @@ def revision_of(task: Task) -> int:
 
 def container_ids(tasks: Sequence[Task], *, with_ended: bool) -> list[str]:
     """Return Docker's ids of the containers of tasks: of those that run, or also of the others."""
-    reports = [each.observed for each in tasks if each.observed and each.observed.container_id]
+    reports = [task.observed for task in tasks if task.observed and task.observed.container_id]
     running = ("RUNNING", "STOPPING")
-    return [each.container_id for each in reports if with_ended or each.state.name in running]
+    return [report.container_id for report in reports if with_ended or report.state.name in running]

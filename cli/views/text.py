@@ -1,4 +1,4 @@
-"""Times, sizes, states and shares as text, for people and for programs."""
+"""Formats times, sizes, states, ports and capacities for tables and JSON output."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ __all__ = [
 
 CRASH_LOOP: Final = "crash-loop"
 _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
-_STEPS: Final = ((86_400.0, "d"), (3_600.0, "h"), (60.0, "min"), (1.0, "s"))
+_AGE_UNITS: Final = ((86_400.0, "d"), (3_600.0, "h"), (60.0, "min"), (1.0, "s"))
 
 
 def word(value: enum.Enum | None) -> str:
@@ -67,7 +67,7 @@ def age(unix_s: float, now_s: float) -> str:
     if not unix_s:
         return ""
     passed_s = max(0.0, now_s - unix_s)
-    for step_s, unit in _STEPS:
+    for step_s, unit in _AGE_UNITS:
         if passed_s >= step_s:
             return f"{passed_s / step_s:.0f} {unit}"
     return "0 s"
@@ -98,21 +98,21 @@ def reserved_texts(part: NodeCapacity | None, whole: NodeCapacity | None) -> tup
 
 def requests_text(rollout: Rollout) -> str:
     """Return how many requests to each revision failed, during a canary update."""
-    found = rollout.canary
-    if found is None or not found.old_requests + found.new_requests:
+    canary = rollout.canary
+    if canary is None or not canary.old_requests + canary.new_requests:
         return ""
     return (
-        f"failed requests: {found.new_errors} of {found.new_requests} with revision "
-        f"{rollout.to_revision}, {found.old_errors} of {found.old_requests} with revision "
+        f"failed requests: {canary.new_errors} of {canary.new_requests} with revision "
+        f"{rollout.to_revision}, {canary.old_errors} of {canary.old_requests} with revision "
         f"{rollout.from_revision}"
     )
 
 
 def plain_rollout(rollout: Rollout | None) -> dict[str, object] | None:
-    """Return an update for programs; None: there was none."""
+    """Return an update as JSON values; None: there was none."""
     if rollout is None:
         return None
-    found = rollout.canary
+    canary = rollout.canary
     return {
         "state": word(rollout.state),
         "from_revision": rollout.from_revision,
@@ -121,21 +121,21 @@ def plain_rollout(rollout: Rollout | None) -> dict[str, object] | None:
         "total": rollout.total,
         "message": rollout.message,
         "canary": None
-        if found is None
+        if canary is None
         else {
-            "step": found.step,
-            "steps": found.steps,
-            "percent": found.percent,
-            "until": instant(found.until_unix_s),
-            "is_held": found.is_held,
-            "old": {"requests": found.old_requests, "errors": found.old_errors},
-            "new": {"requests": found.new_requests, "errors": found.new_errors},
+            "step": canary.step,
+            "steps": canary.steps,
+            "percent": canary.percent,
+            "until": instant(canary.until_unix_s),
+            "is_held": canary.is_held,
+            "old": {"requests": canary.old_requests, "errors": canary.old_errors},
+            "new": {"requests": canary.new_requests, "errors": canary.new_errors},
         },
     }
 
 
 def plain_capacity(capacity: NodeCapacity | None) -> dict[str, object] | None:
-    """Return amounts for programs; None: unknown."""
+    """Return amounts as JSON values; None: unknown."""
     if capacity is None:
         return None
     return {
@@ -157,15 +157,15 @@ def ports_text(ports: Iterable[PublishedPort]) -> str:
     """Return published ports as Docker shows them: "8080->80/tcp, 9000-9002->9000-9002/udp"."""
     runs: list[list[PublishedPort]] = []
     for port in ports:
-        if runs and _follows(runs[-1][-1], port):
+        if runs and _continues_range(runs[-1][-1], port):
             runs[-1].append(port)
         else:
             runs.append([port])
-    return ", ".join(map(_run_text, runs))
+    return ", ".join(map(_port_range_text, runs))
 
 
-def _follows(before: PublishedPort, port: PublishedPort) -> bool:
-    """Return whether a port goes on a range."""
+def _continues_range(before: PublishedPort, port: PublishedPort) -> bool:
+    """Return whether a port continues a contiguous range."""
     return (
         before.published > 0
         and not before.published_end
@@ -175,7 +175,7 @@ def _follows(before: PublishedPort, port: PublishedPort) -> bool:
     )
 
 
-def _run_text(ports: Sequence[PublishedPort]) -> str:
+def _port_range_text(ports: Sequence[PublishedPort]) -> str:
     first, last = ports[0], ports[-1]
     published = _range(first.published, last.published_end or last.published)
     host = f"[{first.host_ip}]" if ":" in first.host_ip else first.host_ip
@@ -190,14 +190,14 @@ def _range(first: int, last: int) -> str:
 
 
 def plain_ports(ports: Iterable[PublishedPort]) -> list[dict[str, object]]:
-    """Return published ports for programs."""
+    """Return published ports as JSON values."""
     return [
         {
-            "published": each.published,
-            "target": each.target,
-            "protocol": word(each.protocol),
-            "mode": word(each.mode),
-            "host_ip": each.host_ip,
+            "published": port.published,
+            "target": port.target,
+            "protocol": word(port.protocol),
+            "mode": word(port.mode),
+            "host_ip": port.host_ip,
         }
-        for each in ports
+        for port in ports
     ]

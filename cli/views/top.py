@@ -1,4 +1,4 @@
-"""The content of `dray top`: a fold of a watch's changes, and the rows that fit."""
+"""Accumulates watch updates for `dray top`, and selects the rows that fit the terminal."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ V = TypeVar("V")
 
 LINES_AROUND: Final = 6  # summary, headings and space
 ROWS_MIN: Final = 2  # of each table, however small the terminal
-_BAR: Final = 10  # characters
-_WELL: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
+_BAR_WIDTH: Final = 10
+_HEALTHY_STATES: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
 
 
 class TopState:
     """Nodes and tasks as they are now."""
 
     def __init__(self) -> None:
-        """Know nothing yet."""
+        """Start empty."""
         self._nodes: dict[str, Node] = {}
         self._tasks: dict[tuple[SlotKey, str | None], Task] = {}  # an update may run two of a slot
 
     def fold(self, changes: Iterable[ObjectChange], *, is_reset: bool = False) -> None:
-        """Take changes in their order."""
+        """Apply changes in order."""
         if is_reset:
             self._nodes.clear()
             self._tasks.clear()
@@ -55,12 +55,17 @@ class TopState:
 
     def use(self) -> str:
         """Return what all nodes that report use together, in one line."""
-        told = [(node.info, node.usage) for node in self._nodes.values()]
-        known = [(info.capacity, use) for info, use in told if info is not None and use is not None]
-        cpu = sum(use.cpu_millis for _, use in known), sum(all_.cpu_millis for all_, _ in known)
+        reports = [(node.info, node.usage) for node in self._nodes.values()]
+        known = [
+            (info.capacity, use) for info, use in reports if info is not None and use is not None
+        ]
+        cpu = (
+            sum(use.cpu_millis for _, use in known),
+            sum(capacity.cpu_millis for capacity, _ in known),
+        )
         memory = (
             sum(use.memory_bytes for _, use in known),
-            sum(all_.memory_bytes for all_, _ in known),
+            sum(capacity.memory_bytes for capacity, _ in known),
         )
         return (
             f"CPU {_bar(*cpu)} {cpus(cpu[0])} of {cpus(cpu[1])}   "
@@ -79,31 +84,33 @@ class TopState:
         return nodes, self.tasks(max(ROWS_MIN, rows - len(nodes.rows)), now_s)
 
     def nodes(self, rows_max: int) -> Table:
-        """Return the nodes by name, at most so many rows; those that are not well come first."""
-        found = sorted(self._nodes.values(), key=lambda node: (_is_well(node), node.record.name))
+        """Return at most `rows_max` nodes by name, unhealthy ones first."""
+        ordered = sorted(
+            self._nodes.values(), key=lambda node: (_is_healthy(node), node.record.name)
+        )
         return Table(
             ("NODE", "CONDITION", "CPU", "MEMORY", "TASKS"),
-            tuple(_node_row(node) for node in found[:rows_max]),
+            tuple(_node_row(node) for node in ordered[:rows_max]),
         )
 
     def tasks(self, rows_max: int, now_s: float) -> Table:
-        """Return so many tasks: those that are not well, then the busiest."""
-        found = heapq.nsmallest(rows_max, self._tasks.values(), key=self._rank)
+        """Return at most `rows_max` tasks: the unhealthy ones, then the busiest."""
+        top_tasks = heapq.nsmallest(rows_max, self._tasks.values(), key=self._rank)
         columns: tuple[str, ...] = ("SLOT", "STATE", "NODE", "CPU", "MEMORY", "SINCE")
-        rows: tuple[tuple[str, ...], ...] = tuple(_task_row(task, now_s) for task in found)
-        if any(task.usage and task.usage.requests_millis for task in found):
+        rows: tuple[tuple[str, ...], ...] = tuple(_task_row(task, now_s) for task in top_tasks)
+        if any(task.usage and task.usage.requests_millis for task in top_tasks):
             columns = (*columns, "REQUESTS")
-            rows = tuple((*row, _requests(task)) for row, task in zip(rows, found, strict=True))
+            rows = tuple((*row, _requests(task)) for row, task in zip(rows, top_tasks, strict=True))
         return Table(columns, rows)
 
     def _rank(self, task: Task) -> tuple[bool, int, SlotKey]:
         used = task.usage.cpu_millis if task.usage is not None else 0
-        return (task.state in _WELL and not task.is_crash_looping, -used, task.slot)
+        return (task.state in _HEALTHY_STATES and not task.is_crash_looping, -used, task.slot)
 
 
-def _share(part: int, whole: int) -> float:
+def _share(used: int, total: int) -> float:
     """Return which part of a whole is used, 0 to 1; 0 when the whole is not known."""
-    return min(1.0, part / whole) if whole else 0.0
+    return min(1.0, used / total) if total else 0.0
 
 
 def _put(known: dict[K, V], key: K, value: V, is_deleted: bool) -> None:
@@ -113,7 +120,7 @@ def _put(known: dict[K, V], key: K, value: V, is_deleted: bool) -> None:
         known[key] = value
 
 
-def _is_well(node: Node) -> bool:
+def _is_healthy(node: Node) -> bool:
     return node.condition.name == "READY" and not node.faults
 
 
@@ -135,13 +142,13 @@ def _node_row(node: Node) -> tuple[str, ...]:
     )
 
 
-def _bar(part: int, whole: int) -> str:
-    filled = round(_share(part, whole) * _BAR)
-    return "█" * filled + "░" * (_BAR - filled)
+def _bar(used: int, total: int) -> str:
+    filled = round(_share(used, total) * _BAR_WIDTH)
+    return "█" * filled + "░" * (_BAR_WIDTH - filled)
 
 
 def _requests(task: Task) -> str:
-    """Return the requests a second that proxies bring a task."""
+    """Return the rate of requests that the proxies send to a task."""
     millis = task.usage.requests_millis if task.usage else 0
     return f"{millis / 1000:.3g}/s" if millis < 1_000_000 else f"{millis / 1000:.0f}/s"
 
