@@ -1,1 +1,1 @@
-"""The control plane's only memory: a port with etcd's guarantees, and its two adapters."""
+"""The control plane's persistent store: the `Store` interface, on etcd or in memory."""

@@ -1,18 +1,17 @@
-"""The port to the cluster's store: `Store`, and the values that it takes and returns.
+"""Defines `Store`, the interface to the cluster's key-value store, and its value types.
 
-`memory.py` and `etcd/` are its two adapters, held to one contract suite (`tests/contract/store`).
-The guarantees are those of etcd's version 3 API, written down so that nobody relies on more:
+`memory.py` and `etcd/` implement it, and pass the same contract tests (`tests/contract/store`).
+Callers may rely only on these guarantees of etcd's v3 API:
 
 - One total order. Every commit that changes something gets the next revision; readers never see a
-  revision in part.
-- Compare-and-set. A `Txn` applies whole or not at all, after all of its compares held at one
-  revision.
+  partial revision.
+- Compare-and-swap. A `Txn` applies atomically, if all of its compares hold at one revision.
 - A watch loses and repeats nothing: after `Changes` of revision r every later change arrives once,
   in order, or the watch ends with `Compacted`. A lost connection is repaired inside the adapter and
   does not end the watch.
-- The adapter repeats a write only if it was provably not carried out, or if carrying it out twice
-  does no harm: `revoke_lease`, `compact`, `grant_lease` (a surplus lease expires), and a `Txn` that
-  says so of itself (`applies_once`). Otherwise it raises `AmbiguousWrite`.
+- The adapter retries a write only if it was provably not applied, or is idempotent: `revoke_lease`,
+  `compact`, `grant_lease` (an extra lease expires), and a `Txn` marked `applies_once`. Otherwise it
+  raises `AmbiguousWrite`.
 """
 
 from __future__ import annotations
@@ -65,9 +64,9 @@ class Item:
     Attributes:
         key: The key, "/dray/v1/…".
         value: Its bytes.
-        create_revision: Revision at which the key came into being.
+        create_revision: Revision at which the key was created.
         mod_revision: Revision of its last write.
-        lease: The lease it goes away with; 0: none.
+        lease: The lease that it is attached to; 0: none.
     """
 
     key: str
@@ -79,7 +78,7 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """The answer to a read of one key: the item or None, and the store's revision at the time."""
+    """The result of reading one key: the item or None, and the store's revision at the time."""
 
     item: Item | None
     revision: StoreRevision
@@ -115,7 +114,7 @@ class Compare:
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Write a value; with a lease, the key goes away when the lease ends."""
+    """Write a value; with a lease, the key is deleted when the lease expires."""
 
     key: str
     value: bytes
@@ -134,14 +133,14 @@ Operation: TypeAlias = Put | Delete
 
 @dataclass(frozen=True, slots=True)
 class Txn:
-    """Writes that apply whole, or not at all when a compare does not hold.
+    """Writes that apply atomically, or not at all when a compare fails.
 
     Attributes:
         compares: At most `TXN_KEYS_MAX` and one (the fence).
         operations: At most `TXN_KEYS_MAX`, no key twice, at most `TXN_BYTES_MAX` in all.
-        applies_once: It may be sent again when its answer was lost: once it was applied, one of its
-            compares no longer holds, or applying it twice does no harm. A `Conflict` may then be
-            its own doing; the caller can tell by the current values, or need not care.
+        applies_once: It is safe to retry after a lost response: either one of its compares fails
+            once it is applied, or it is idempotent. A `Conflict` may then be caused by the first
+            attempt; the caller can tell from the current values, or need not care.
     """
 
     compares: tuple[Compare, ...]
@@ -264,8 +263,8 @@ class Store(Protocol):
     Every method may raise `Unavailable` or `DeadlineExceeded`; state is then unchanged.
 
     Writes (`commit`, `grant_lease`, `revoke_lease`, `compact`) raise `AmbiguousWrite` when they
-    were sent and the answer was lost. `ResourceExhausted` says that the store is full. A method is
-    bounded in time by the adapter's deadline; a silent server is replaced by the next one.
+    were sent and the response was lost. `ResourceExhausted` means that the store is full. Every
+    method has a timeout, and fails over from an unresponsive server to the next.
     """
 
     async def get(self, key: str) -> Reading:
@@ -311,7 +310,7 @@ class Store(Protocol):
         ...
 
     async def grant_lease(self, ttl_s: int) -> LeaseId:
-        """Make a lease that ends not before `ttl_s` seconds (>= 1) after its last renewal.
+        """Grant a lease that expires at least `ttl_s` seconds (>= 1) after its last renewal.
 
         The store may choose a longer time (etcd: 2 s at least, and longer after a change of its
         leader); `renew_lease` returns it.
@@ -329,11 +328,11 @@ class Store(Protocol):
         ...
 
     async def revoke_lease(self, lease: LeaseId) -> None:
-        """End a lease now and delete its keys. One that does not exist is not an error."""
+        """Revoke a lease and delete its keys. One that does not exist is not an error."""
         ...
 
     async def compact(self, revision: StoreRevision) -> None:
-        """Forget the changes up to `revision`; current values stay.
+        """Discard history up to `revision`; current values stay.
 
         A watch after `revision` or a later one can still be opened, an earlier one cannot; watches
         that are open and keep up are not disturbed. A revision already compacted is not an error.
@@ -348,8 +347,8 @@ class Store(Protocol):
         ...
 
     async def close(self) -> None:
-        """End all watches and connections; later calls raise `Unavailable`.
+        """Close all watches and connections; later calls raise `Unavailable`.
 
-        Calling it twice is harmless.
+        Idempotent.
         """
         ...

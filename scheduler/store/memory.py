@@ -1,11 +1,11 @@
-"""The `Store` in memory, for tests and simulations.
+"""Implements the `Store` interface in memory, for tests and simulations.
 
-Deterministic: no task of its own, no clock but the one passed in, lease ids that count up. Every
-call lets other tasks run before and after it takes effect, as a call over a network does, so that
-no caller comes to rely on its being instantaneous.
+It is deterministic: no background task, only the injected clock, and sequential lease ids. Every
+call yields to other tasks before and after it takes effect, like a network call, so that no caller
+relies on it being instantaneous.
 
-`MemoryData` is what the servers of an etcd hold, `MemoryStore` one client of it: each scheduler of
-a simulation has its own, and can be cut off by itself.
+`MemoryData` stands for the etcd cluster and `MemoryStore` for one client: each simulated scheduler
+has its own, which can be partitioned separately.
 """
 
 from __future__ import annotations
@@ -44,12 +44,12 @@ from dray.scheduler.store.interface import (
 
 __all__ = ["WATCH_CHANGES_MAX", "CommitFault", "MemoryBackup", "MemoryData", "MemoryStore"]
 
-WATCH_CHANGES_MAX: Final = 10_000  # taken and not yet read; a compaction may forget the rest
+WATCH_CHANGES_MAX: Final = 10_000  # buffered per watch; a compaction may discard the rest
 _FIRST_REVISION: Final = StoreRevision(1)  # of an empty store, as in etcd
 
 
 class CommitFault(enum.Enum):
-    """How a commit can be made to fail."""
+    """A failure to inject into a commit."""
 
     NOT_SENT = 1  # Unavailable; nothing changed
     LOST = 2  # AmbiguousWrite; nothing changed
@@ -74,20 +74,20 @@ class MemoryBackup:
 
 
 class MemoryData:
-    """What the servers hold: items, history, leases.
+    """The shared state of the simulated etcd: items, history and leases.
 
     Attributes:
         revision: Of the last change.
-        compacted: Changes up to here are forgotten.
-        quota_bytes: What its values may take in all; 0: any number. As in etcd, what is above it
-            is refused, and nothing but a deletion helps.
+        compacted: History up to this revision is discarded.
+        quota_bytes: Space quota; 0: unlimited. As in etcd, writes above it are rejected, and only
+            deletions succeed.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
         """Make an empty store.
 
         Args:
-            now: Monotonic clock, seconds, by which leases end. Every call reads it, and so does
+            now: Monotonic clock, seconds, by which leases expire. Every call reads it, and so does
                 `expire_leases`.
         """
         self.revision = _FIRST_REVISION
@@ -104,10 +104,10 @@ class MemoryData:
     # --- hooks of tests and simulations ---
 
     def expire_leases(self) -> None:
-        """End expired leases; called after the clock was moved."""
+        """Expire leases; call it after advancing the clock."""
         now_s = self._now()
-        over = [(lease.ends_at_s, id) for id, lease in self._leases.items()]
-        for _, lease_id in sorted(each for each in over if each[0] <= now_s):
+        expiries = [(lease.ends_at_s, id) for id, lease in self._leases.items()]
+        for _, lease_id in sorted(entry for entry in expiries if entry[0] <= now_s):
             self.end_lease(lease_id)
 
     def end_lease(self, lease_id: LeaseId) -> None:
@@ -117,7 +117,7 @@ class MemoryData:
             self._apply(tuple(Delete(key) for key in sorted(lease.keys)))
 
     def backup(self) -> MemoryBackup:
-        """Return a backup, as a snapshot of etcd is."""
+        """Return a backup, like an etcd snapshot."""
         leases = tuple((lease_id, lease.ttl_s) for lease_id, lease in self._leases.items())
         return MemoryBackup(tuple(self.items("")), leases, self.revision)
 
@@ -154,17 +154,17 @@ class MemoryData:
 
     def items(self, prefix: str) -> list[Item]:
         """Return the items below a prefix, by key."""
-        found = []
+        result = []
         for position in range(bisect.bisect_left(self._keys, prefix), len(self._keys)):
             key = self._keys[position]
             if not key.startswith(prefix):
                 break
-            found.append(self._items[key])
-        return found
+            result.append(self._items[key])
+        return result
 
     def commit(self, txn: Txn) -> Committed | Conflict:
         """Apply a transaction, or return the conflict."""
-        if not all(self._holds(compare) for compare in txn.compares):
+        if not all(self._compare_holds(compare) for compare in txn.compares):
             keys = sorted({compare.key for compare in txn.compares})
             current = tuple(self._items[key] for key in keys if key in self._items)
             return Conflict(self.revision, current)
@@ -192,7 +192,7 @@ class MemoryData:
         return float(lease.ttl_s)
 
     def compact(self, revision: StoreRevision) -> None:
-        """Forget the changes up to a revision."""
+        """Discard history up to a revision."""
         if revision > self.revision:
             raise InvalidRequest(f"the store has not reached revision {revision}")
         for watch in self._watches:
@@ -214,7 +214,7 @@ class MemoryData:
         if watch in self._watches:
             self._watches.remove(watch)
 
-    # --- inside ---
+    # --- internals ---
 
     def _position_after(self, revision: StoreRevision) -> int:
         return bisect.bisect_right(self._history, revision, key=lambda changes: changes.revision)
@@ -225,7 +225,7 @@ class MemoryData:
             raise LeaseLost(f"lease {lease_id} has ended")
         return lease
 
-    def _holds(self, compare: Compare) -> bool:
+    def _compare_holds(self, compare: Compare) -> bool:
         item = self._items.get(compare.key)
         match compare.field:
             case CompareField.CREATE_REVISION:
@@ -234,7 +234,7 @@ class MemoryData:
                 return compare.revision == (item.mod_revision if item else 0)
 
     def _apply(self, operations: tuple[Operation, ...]) -> None:
-        """Carry out operations as one revision, unless they change nothing."""
+        """Apply operations as one revision, unless they change nothing."""
         revision = StoreRevision(self.revision + 1)
         changes = []
         for operation in operations:
@@ -301,26 +301,26 @@ class MemoryStore:
             watch.news.set()
 
     def fail_next_commit(self, fault: CommitFault) -> None:
-        """Let the next commit fail; called again, the one after it as well."""
+        """Queue a failure for the next commit; each call affects one more commit."""
         self._faults.append(fault)
 
     async def get(self, key: str) -> Reading:
         """Return one key as it is now."""
-        data = await self._reached()
+        data = await self._connect()
         reading = Reading(data.item(key), data.revision)
         await asyncio.sleep(0)
         return reading
 
     async def list(self, prefix: str) -> Listing:
         """Return all keys that start with `prefix`."""
-        data = await self._reached()
+        data = await self._connect()
         listing = Listing(tuple(data.items(prefix)), data.revision)
         await asyncio.sleep(0)
         return listing
 
     async def commit(self, txn: Txn) -> Committed | Conflict:
         """Apply `txn` if all of its compares hold, else change nothing."""
-        data = await self._reached()
+        data = await self._connect()
         fault = self._faults.popleft() if self._faults else None
         if fault is not None and fault is not CommitFault.UNANSWERED:
             raise _error_of(fault)
@@ -346,30 +346,30 @@ class MemoryStore:
 
     async def grant_lease(self, ttl_s: int) -> LeaseId:
         """Make a lease that ends `ttl_s` seconds after its last renewal."""
-        lease_id = (await self._reached()).grant_lease(ttl_s)
+        lease_id = (await self._connect()).grant_lease(ttl_s)
         await asyncio.sleep(0)
         return lease_id
 
     async def renew_lease(self, lease: LeaseId) -> float:
         """Renew a lease and return its time to live in seconds."""
-        ttl_s = (await self._reached()).renew_lease(lease)
+        ttl_s = (await self._connect()).renew_lease(lease)
         await asyncio.sleep(0)
         return ttl_s
 
     async def revoke_lease(self, lease: LeaseId) -> None:
         """End a lease now and delete its keys."""
-        (await self._reached()).end_lease(lease)
+        (await self._connect()).end_lease(lease)
         await asyncio.sleep(0)
 
     async def compact(self, revision: StoreRevision) -> None:
-        """Forget the changes up to `revision`; current values stay."""
-        (await self._reached()).compact(revision)
+        """Discard history up to `revision`; current values stay."""
+        (await self._connect()).compact(revision)
         await asyncio.sleep(0)
 
     async def status(self) -> StoreStatus:
         """Return the status of the one server."""
         try:
-            data = await self._reached()
+            data = await self._connect()
         except Unavailable as err:
             member = StoreMember("memory", healthy=False, problem=err.message)
             return StoreStatus((member,), StoreRevision(0))
@@ -383,8 +383,8 @@ class MemoryStore:
         for watch in tuple(self._watches):
             watch.end()
 
-    async def _reached(self) -> MemoryData:
-        """Return the store's data after ending expired leases, or raise if it cannot be reached."""
+    async def _connect(self) -> MemoryData:
+        """Expire leases and return the store's data, or raise if it is unreachable."""
         await asyncio.sleep(0)
         if self._is_closed:
             raise Unavailable("the store is closed")
@@ -405,7 +405,7 @@ def _error_of(fault: CommitFault) -> DrayError:
 
 
 class _MemoryWatch(AsyncIterator[Changes]):
-    """One watch: where it is in the history, and what a compaction made it take early.
+    """One watch: its position in the history, and changes buffered before a compaction.
 
     Attributes:
         news: Set when there may be something to take, or the watch has ended.
@@ -438,7 +438,7 @@ class _MemoryWatch(AsyncIterator[Changes]):
         raise StopAsyncIteration
 
     def take_news(self) -> None:
-        """Take what happened since, as much as fits, if it can be heard and is not forgotten."""
+        """Buffer new changes up to the limit, unless partitioned or already compacted."""
         data = self._data
         is_known = data.compacted <= self._after <= data.revision and not self._is_ahead
         if self._client.is_cut_off or not is_known:
@@ -447,9 +447,11 @@ class _MemoryWatch(AsyncIterator[Changes]):
             if len(self._ready) == WATCH_CHANGES_MAX:
                 return
             self._after = changes.revision
-            found = tuple(each for each in changes.changes if each.key.startswith(self._prefix))
-            if found:
-                self._ready.append(Changes(changes.revision, found))
+            matching = tuple(
+                change for change in changes.changes if change.key.startswith(self._prefix)
+            )
+            if matching:
+                self._ready.append(Changes(changes.revision, matching))
         self._after = data.revision
 
     def see_restored(self) -> None:

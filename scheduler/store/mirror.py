@@ -1,14 +1,14 @@
-"""Keeps a copy of the store in memory, with one list and one watch.
+"""Keeps an in-memory cache of the store, by listing it once and then watching it.
 
 `run` lists everything below dray's root and then follows it. Readers take a `Snapshot`, which costs
 nothing while nothing has changed. Leader and API read the same copy.
 
-- A lost connection is the store adapter's business: the copy stays, and catches up without a gap.
+- The store adapter handles lost connections: the copy stays, and catches up without a gap.
 - After `Compacted` (also of a store restored from a backup) everything is listed again. The old
   copy is served until the new one is complete.
 - A value that cannot be read is left out (`Snapshot.damaged`) and logged once.
-- A caller that got a reply with a revision below the copy's calls `saw_revision`: the store is an
-  older one, and the copy is discarded at once.
+- A caller whose response has a revision below the copy's calls `saw_revision`: the store was
+  restored to an older state, and the copy is discarded at once.
 """
 
 from __future__ import annotations
@@ -34,16 +34,20 @@ NO_CLUSTER_HINT: Final = (
     "create it with `dray init`, once, with the same --etcd; if that was done, the "
     "URLs belong to different etcd clusters: see `etcdctl member list`"
 )
-_PAUSE: Final = Backoff(first_s=0.1, max_s=1.0)  # between listings that failed; etcd may be away
-EXPECTED_MAX: Final = 10_000  # assignments that were announced and have not come back
-_TURN_S: Final = 0.005  # decoding yields to other tasks this often: 2,000,000 tasks take seconds
+_RELIST_BACKOFF: Final = Backoff(
+    first_s=0.1, max_s=1.0
+)  # between failed listings; etcd may be down
+EXPECTED_MAX: Final = 10_000  # announced assignments that the watch has not delivered yet
+_YIELD_INTERVAL_S: Final = (
+    0.005  # decoding yields to other tasks this often: 2,000,000 tasks take seconds
+)
 
 
 class Mirror:
-    """The store's content in memory. Made once; `run` is a loop of the supervisor."""
+    """The in-memory cache of the store. Created once; `run` is a supervised loop."""
 
     def __init__(self, store: Store, *, clock: Clock, rng: random.Random, log: Logger) -> None:
-        """Describe a mirror; it is empty until `run` has listed the store.
+        """Create a mirror; it is empty until `run` has listed the store.
 
         Args:
             store: The store.
@@ -58,9 +62,9 @@ class Mirror:
         self._view = View()
         self._revision = StoreRevision(0)
         self._changed = asyncio.Event()
-        self._is_older = asyncio.Event()
+        self._restore_detected = asyncio.Event()
         self._expected: dict[str, tuple[bytes, Assignment]] = {}
-        self._told: dict[str, StoreRevision] = {}
+        self._logged_damage: dict[str, StoreRevision] = {}
 
     @property
     def revision(self) -> StoreRevision:
@@ -90,19 +94,19 @@ class Mirror:
         return self.snapshot
 
     async def rest(self, seen: StoreRevision, clock: Clock, least_s: float, most_s: float) -> None:
-        """Pause between two looks at the copy: until it has changed since, or for `most_s`.
+        """Pause a polling loop until the copy changes, or for at most `most_s`.
 
-        A loop that follows the store reacts at once after a quiet time, and looks every `least_s`
-        while the store changes all the time.
+        The loop reacts at once after a quiet period, and polls every `least_s` while the store
+        keeps changing.
 
         Args:
-            seen: `revision` as it was before the last look.
+            seen: `revision` before the last poll.
             clock: The loop's.
             least_s: Shortest pause.
             most_s: Longest pause, for what depends on the time.
         """
         began_s = clock.monotonic_s()
-        changed = asyncio.ensure_future(self._wait_other(seen))
+        changed = asyncio.ensure_future(self._wait_for_other_revision(seen))
         ended = asyncio.ensure_future(sleep_in_step(clock, most_s))
         try:
             await asyncio.wait({changed, ended}, return_when=asyncio.FIRST_COMPLETED)
@@ -113,14 +117,14 @@ class Mirror:
         if left_s > 0:
             await clock.sleep(left_s)
 
-    async def _wait_other(self, revision: StoreRevision) -> None:
+    async def _wait_for_other_revision(self, revision: StoreRevision) -> None:
         while self._revision == revision:
             await self._changed.wait()
 
     async def wait_revision(self, revision: StoreRevision) -> None:
         """Wait until the copy holds what was committed at `revision`.
 
-        The caller bounds the time.
+        The caller sets the timeout.
         """
         while self._revision < revision:
             await self._changed.wait()
@@ -130,7 +134,7 @@ class Mirror:
 
         Args:
             key: The key.
-            value: Its bytes; if others come back they are decoded as usual.
+            value: Its bytes; if the watch delivers different ones, they are decoded as usual.
             assignment: What they hold; its mod revision is ignored.
         """
         if len(self._expected) >= EXPECTED_MAX:
@@ -138,33 +142,33 @@ class Mirror:
         self._expected[key] = (value, assignment)
 
     def saw_revision(self, revision: StoreRevision, before: StoreRevision) -> None:
-        """Compare the revision of a reply with the copy's.
+        """Detect a restore from backup by comparing a response's revision with the copy's.
 
-        If it is below the copy's, as that was before the call, the store is an older one, restored
-        from a backup: the copy is discarded and everything is listed again. The copy may be ahead
-        of the reply by what others wrote during the call.
+        If it is below the copy's revision from before the call, the copy is discarded and
+        everything is listed again. The copy may be ahead of the response by what others wrote
+        during the call.
 
         Args:
             revision: The reply's.
             before: The copy's when the call began.
         """
-        if revision < min(before, self._revision) and not self._is_older.is_set():
+        if revision < min(before, self._revision) and not self._restore_detected.is_set():
             self._log.error(
                 "store went back",
                 revision=revision,
                 reason=f"{before} was seen before",
                 hint="etcd was restored from a backup",
             )
-            self._become(View(), StoreRevision(0))
-            self._is_older.set()
+            self._publish(View(), StoreRevision(0))
+            self._restore_detected.set()
 
     async def run(self) -> None:
         """List and follow the store until cancelled.
 
         Raises:
-            FailedPrecondition: The store holds no cluster: `dray init` was never run, or it went to
-                another etcd.
-            DamagedValue: The cluster's own record, or its keys, cannot be read.
+            FailedPrecondition: The store holds no cluster: `dray init` was never run, or the
+                cluster migrated to another etcd.
+            DamagedValue: The cluster record, the keyring or the CA record cannot be read.
         """
         failures = 0
         while True:
@@ -178,20 +182,20 @@ class Mirror:
                 failures += 1
                 if failures == 1:
                     self._log.warning("store cannot be listed", error=str(error))
-                await self._clock.sleep(_PAUSE.delay_s(failures, self._rng))
+                await self._clock.sleep(_RELIST_BACKOFF.delay_s(failures, self._rng))
 
     async def _list(self) -> StoreRevision:
         """Replace the copy by what the store holds now."""
         start_s = self._clock.monotonic_s()
-        self._is_older.clear()
+        self._restore_detected.clear()
         listing = await self._store.list(ROOT)
         changes = tuple(Change(item.key, item) for item in listing.items)
         view = View()
         view.apply(await self._decode(changes))
         if not view.has_cluster:
             is_gone = any(item.key == MOVED for item in listing.items)
-            raise _moved() if is_gone else _none()
-        self._become(view, listing.revision)
+            raise _migrated_error() if is_gone else _no_cluster_error()
+        self._publish(view, listing.revision)
         self._log.info(
             "store listed",
             revision=listing.revision,
@@ -201,9 +205,9 @@ class Mirror:
         return listing.revision
 
     async def _follow(self, revision: StoreRevision) -> None:
-        """Apply every change, until the watch ends or the store turns out to be an older one."""
-        following = asyncio.create_task(self._fold_all(revision), name="store watch")
-        older = asyncio.create_task(self._is_older.wait(), name="store went back")
+        """Apply every change, until the watch ends or a restore is detected."""
+        following = asyncio.create_task(self._watch_changes(revision), name="store watch")
+        older = asyncio.create_task(self._restore_detected.wait(), name="store went back")
         try:
             await asyncio.wait({following, older}, return_when=asyncio.FIRST_COMPLETED)
             if following.done():
@@ -213,65 +217,65 @@ class Mirror:
             older.cancel()
             await asyncio.wait({following, older})
 
-    async def _fold_all(self, revision: StoreRevision) -> None:
+    async def _watch_changes(self, revision: StoreRevision) -> None:
         async with self._store.watch(ROOT, after=revision) as watch:
             async for changes in watch:
-                await self._fold(changes)
+                await self._apply_changes(changes)
         raise Unavailable("the store was closed")
 
-    async def _fold(self, changes: Changes) -> None:
+    async def _apply_changes(self, changes: Changes) -> None:
         """Apply the changes of one revision together."""
         decoded = await self._decode(changes.changes)
-        if not self._is_older.is_set():
+        if not self._restore_detected.is_set():
             self._view.apply(decoded)
             if not self._view.has_cluster:
-                self._become(View(), StoreRevision(0))
-                raise _moved()
-            self._become(self._view, changes.revision)
+                self._publish(View(), StoreRevision(0))
+                raise _migrated_error()
+            self._publish(self._view, changes.revision)
 
     async def _decode(self, changes: tuple[Change, ...]) -> list[Decoded]:
         """Decode values, yielding to other tasks in between."""
-        found: list[Decoded] = []
-        turn_at_s = self._clock.monotonic_s() + _TURN_S
+        result: list[Decoded] = []
+        turn_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S
         for change in changes:
-            decoded = self._known(change) or decode_change(change)
+            decoded = self._take_expected(change) or decode_change(change)
             if decoded is not None:
-                found.append(decoded)
+                result.append(decoded)
                 if decoded.damage:
-                    self._complain(decoded)
+                    self._log_damage(decoded)
             if self._clock.monotonic_s() >= turn_at_s:
                 await self._clock.sleep(0)
-                turn_at_s = self._clock.monotonic_s() + _TURN_S
-        return found
+                turn_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S
+        return result
 
-    def _complain(self, change: Decoded) -> None:
+    def _log_damage(self, change: Decoded) -> None:
         """Log a value that cannot be read, once per write."""
         revision = change.item.mod_revision if change.item else StoreRevision(0)
-        if self._told.get(change.name) != revision:
-            self._told[change.name] = revision
+        if self._logged_damage.get(change.name) != revision:
+            self._logged_damage[change.name] = revision
             self._log.error("stored value damaged", reason=change.damage, revision=revision)
 
-    def _known(self, change: Change) -> Decoded | None:
-        """Return a change that `expect` announced; None: it did not, or other bytes came."""
+    def _take_expected(self, change: Change) -> Decoded | None:
+        """Return a change that `expect` announced; None if it did not, or the bytes differ."""
         value, assignment = self._expected.pop(change.key, (b"", None))
         if assignment is None or change.item is None or change.item.value != value:
             return None
         key = ParsedKey(Kind.ASSIGNMENT, (assignment.node_id,))
-        found = replace(assignment, mod_revision=change.item.mod_revision)
-        return Decoded(key, change.key, change.item, found)
+        updated = replace(assignment, mod_revision=change.item.mod_revision)
+        return Decoded(key, change.key, change.item, updated)
 
-    def _become(self, view: View, revision: StoreRevision) -> None:
+    def _publish(self, view: View, revision: StoreRevision) -> None:
         self._view = view
         self._revision = revision
         event, self._changed = self._changed, asyncio.Event()
         event.set()
 
 
-def _none() -> FailedPrecondition:
+def _no_cluster_error() -> FailedPrecondition:
     return FailedPrecondition("there is no cluster in this etcd", hint=NO_CLUSTER_HINT)
 
 
-def _moved() -> FailedPrecondition:
+def _migrated_error() -> FailedPrecondition:
     return FailedPrecondition(
         "the cluster uses certificates now, and another etcd",
         hint=(

@@ -1,4 +1,4 @@
-"""Changes what a scheduler says in its own entry, which is recreated with each lease."""
+"""Updates a scheduler's own registration record, which is recreated with each lease."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ async def tell(
     scheduler_id: SchedulerId,
     change: Callable[[SchedulerRecord], SchedulerRecord],
 ) -> None:
-    """Change the entry unless it says so already; call it again and again.
+    """Apply a change to the record unless it is already there; call it periodically.
 
     Raises:
-        DrayError: Those of the store.
+        DrayError: A store call failed.
     """
     known = mirror.snapshot.schedulers.get(scheduler_id)
     if known is None or change(known) == known:
@@ -32,6 +32,6 @@ async def tell(
     item = (await store.get(key)).item
     if item is None:
         return
-    same = Compare(key, CompareField.MOD_REVISION, item.mod_revision)
+    is_unchanged = Compare(key, CompareField.MOD_REVISION, item.mod_revision)
     put = Put(key, encode(change(decode_as(item, SchedulerRecord))), item.lease)
-    await store.commit(Txn((same,), (put,), applies_once=True))
+    await store.commit(Txn((is_unchanged,), (put,), applies_once=True))

@@ -1,1 +1,1 @@
-"""What is stored: keys, records and snapshots, as values."""
+"""The store's data layer: key layout, record types, encoding and in-memory snapshots."""

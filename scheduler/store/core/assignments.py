@@ -1,9 +1,8 @@
-"""Packs a node's assignment into the bytes that are stored, and unpacks it.
+"""Encodes a node's task assignment in a compact binary format for the store, and decodes it.
 
-It has a format of its own instead of protobuf, because there is one such value for every node and
-two million tasks in the largest cluster: each name is stored once, numbers and ids are columns that
-one call of the standard library reads. A task takes 30 bytes and about 2 µs either way, against 70
-bytes and 15 µs.
+Protobuf is not used, because the largest cluster has two million tasks. Each name is stored once,
+and numbers and ids are columns that one `struct` call reads. A task takes 30 bytes and about 2 µs
+either way, against 70 bytes and 15 µs.
 
 Form 1, little-endian:
 
@@ -52,7 +51,7 @@ TASKS_MAX: Final = 65_535  # tasks of one service on one node; a node has 508 ad
 _FORM: Final = 1
 _FORM_WITH_DEVICES: Final = 2
 _FORMS: Final = (bytes([_FORM]), bytes([_FORM_WITH_DEVICES]))
-_HEAD: Final = struct.Struct(f"<B{ID_LENGTH}s{ID_LENGTH}sIQH")
+_HEADER: Final = struct.Struct(f"<B{ID_LENGTH}s{ID_LENGTH}sIQH")
 _LENGTH: Final = struct.Struct("<H")
 _COUNTS: Final = struct.Struct("<HH")
 _VARIANT: Final = struct.Struct("<QIQB")
@@ -86,7 +85,7 @@ def pack_assignment(assignment: Assignment) -> bytes:
     devices = b"".join(
         [_pack_devices(number, task) for number, task in enumerate(tasks) if task.gpu_ids]
     )
-    head = _HEAD.pack(
+    head = _HEADER.pack(
         _FORM_WITH_DEVICES if devices else _FORM,
         assignment.cluster_id.encode(),
         assignment.node_id.encode(),
@@ -108,7 +107,7 @@ def unpack_assignment(data: bytes, mod_revision: StoreRevision) -> Assignment:
         mod_revision: The key's.
 
     Raises:
-        DamagedValue: The bytes are no assignment, or one of a newer version of dray.
+        DamagedValue: The bytes are malformed, or from a newer version of dray.
     """
     if data[:1] not in _FORMS:
         raise DamagedValue(
@@ -116,9 +115,9 @@ def unpack_assignment(data: bytes, mod_revision: StoreRevision) -> Assignment:
             hint="this version of dray cannot read it; upgrade this scheduler",
         )
     try:
-        _, cluster_id, node_id, generation, create_revision, services = _HEAD.unpack_from(data)
-        ids = _ids(cluster_id + node_id, 2)
-        at = _HEAD.size
+        _, cluster_id, node_id, generation, create_revision, services = _HEADER.unpack_from(data)
+        ids = _unpack_ids(cluster_id + node_id, 2)
+        at = _HEADER.size
         tasks: list[TaskAssignment] = []
         for _ in range(services):
             at, group = _unpack_service(data, at)
@@ -141,7 +140,7 @@ def unpack_assignment(data: bytes, mod_revision: StoreRevision) -> Assignment:
 
 
 def _pack_service(key: ServiceKey, tasks: list[TaskAssignment]) -> bytes:
-    """Return one service's part of the bytes."""
+    """Encode the tasks of one service."""
     count = len(tasks)
     assert count <= TASKS_MAX, f"{count} tasks of {key}"
     variants: dict[_Variant, int] = {}
@@ -169,9 +168,9 @@ def _pack_service(key: ServiceKey, tasks: list[TaskAssignment]) -> bytes:
 
 
 def _unpack_service(data: bytes, at: int) -> tuple[int, list[TaskAssignment]]:
-    """Return the end of one service's part, and its tasks."""
-    at, project = _text(data, at)
-    at, service = _text(data, at)
+    """Decode the tasks of one service; return the next offset and the tasks."""
+    at, project = _unpack_name(data, at)
+    at, service = _unpack_name(data, at)
     count, n_variants = _COUNTS.unpack_from(data, at)
     at += _COUNTS.size
     variants = []
@@ -181,7 +180,7 @@ def _unpack_service(data: bytes, at: int) -> tuple[int, list[TaskAssignment]]:
         at += _VARIANT.size
     slots = struct.unpack_from(f"<{count}I", data, at)
     at += 4 * count
-    ids = _ids(data[at : at + ID_LENGTH * count], count)
+    ids = _unpack_ids(data[at : at + ID_LENGTH * count], count)
     at += ID_LENGTH * count
     if n_variants == 1:
         of_tasks = variants * count
@@ -204,23 +203,23 @@ def _pack_devices(number: int, task: TaskAssignment) -> bytes:
 
 
 def _unpack_devices(data: bytes, at: int) -> tuple[int, dict[int, tuple[str, ...]]]:
-    """Return the end of the devices, and the devices of each task by its number."""
+    """Return the next offset, and the devices of each task by its index."""
     (count,) = _LENGTH.unpack_from(data, at)
     at += _LENGTH.size
-    found: dict[int, tuple[str, ...]] = {}
+    by_task: dict[int, tuple[str, ...]] = {}
     for _ in range(count):
         number, n_devices = _DEVICES.unpack_from(data, at)
         at += _DEVICES.size
         devices = []
         for _ in range(n_devices):
-            at, device_id = _text(data, at)
+            at, device_id = _unpack_name(data, at)
             devices.append(device_id)
-        found[number] = tuple(devices)
-    return at, found
+        by_task[number] = tuple(devices)
+    return at, by_task
 
 
-def _text(data: bytes, at: int) -> tuple[int, str]:
-    """Return the end of a name, and the name, interned."""
+def _unpack_name(data: bytes, at: int) -> tuple[int, str]:
+    """Return the next offset and an interned name."""
     (length,) = _LENGTH.unpack_from(data, at)
     at += _LENGTH.size
     if at + length > len(data):
@@ -228,7 +227,7 @@ def _text(data: bytes, at: int) -> tuple[int, str]:
     return at + length, sys.intern(data[at : at + length].decode())
 
 
-def _ids(raw: bytes, count: int) -> list[str]:
+def _unpack_ids(raw: bytes, count: int) -> list[str]:
     text = raw.decode("ascii")
     if len(text) != ID_LENGTH * count or _IDS.fullmatch(text) is None:
         raise ValueError("an id is malformed")

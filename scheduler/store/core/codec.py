@@ -1,4 +1,4 @@
-"""Encodes the values of the store, and decodes them: one class for each kind of key.
+"""Encodes and decodes stored values, mapping each kind of key to its record class.
 
 Assignments have a format of their own (`assignments`); everything else is protobuf, so that stored
 values follow the wire's rules of compatibility (proto/README.md).
@@ -34,7 +34,7 @@ __all__ = [
 
 register(records_pb2.DESCRIPTOR)
 
-READS: Final = 1  # raised with each kind of record that an older scheduler must be able to read
+READS: Final = 1  # raised with each new kind of record that every scheduler must be able to read
 
 Stored: TypeAlias = (
     Assignment
@@ -111,7 +111,7 @@ def encode(value: Stored) -> bytes:
     """Return the stored form of a value.
 
     Raises:
-        InvalidRequest: A field has no form on the wire: a number out of range, a malformed id.
+        InvalidRequest: A field cannot be encoded: a number out of range, a malformed id.
     """
     if isinstance(value, str):
         return value.encode()

@@ -1,15 +1,15 @@
-"""Folds changes of the store into `Snapshot`s, at a cost that grows with the changes.
+"""Applies store changes to in-memory tables and produces immutable `Snapshot`s of them.
 
-A `View` holds one table for each mapping of `Snapshot`. A change touches its own entry. A snapshot
-shares the tables; a shared table is copied before it changes, so that a snapshot costs a copy of
-the tables that have changed since the last one (10,000 entries: 0.1 ms).
+A `View` holds one table for each mapping of `Snapshot`, and a change updates only its entry. Tables
+are copy-on-write, so a snapshot costs a copy of the tables that changed since the last one (10,000
+entries: 0.1 ms).
 
-A project's change that is too large for one transaction is staged (`staging`): its writes are
-stored ahead, without effect, and take effect together at the revision at which a `PendingRecord`
-names them. From then on they are in the snapshot, whether they were carried out yet or not.
+A project change that is too large for one transaction is staged (`staging`): its writes are stored
+first, without effect, and all take effect at the revision at which a `PendingRecord` names them.
+From then on they are in the snapshot, even before they are written to their final keys.
 
-A value that cannot be read is only in the table `damaged`, so that one project or node does not
-stop the others. Planners and writers must look there: absent is not the same as damaged.
+An unreadable value appears only in the table `damaged`, so that one project or node does not block
+the others. Planners and writers must check it: absent is not the same as damaged.
 """
 
 from __future__ import annotations
@@ -78,8 +78,8 @@ class Decoded:
 
 
 @dataclass(frozen=True, slots=True)
-class _Row:
-    """Where one kind of key is kept: the table, its key there, and the part of the value kept."""
+class _TableMapping:
+    """Maps one kind of key to its table, its key in that table, and the value to keep."""
 
     table: str
     key: Callable[[tuple[str, ...]], object]
@@ -90,30 +90,34 @@ def _service(parts: tuple[str, ...]) -> ServiceKey:
     return ServiceKey(parts[0], parts[1])
 
 
-_ROWS: Final[dict[Kind, _Row]] = {
-    Kind.SERVICE: _Row("services", _service),
-    Kind.REVISION: _Row(
+_TABLE_MAPPINGS: Final[dict[Kind, _TableMapping]] = {
+    Kind.SERVICE: _TableMapping("services", _service),
+    Kind.REVISION: _TableMapping(
         "revisions", lambda parts: (_service(parts), ServiceRevision(int(parts[2])))
     ),
-    Kind.NODE: _Row("nodes", lambda parts: NodeId(parts[0])),
-    Kind.ASSIGNMENT: _Row("assignments", lambda parts: NodeId(parts[0])),
-    Kind.VOLUME: _Row("volume_pins", lambda parts: VolumeKey(parts[0], parts[1])),
-    Kind.JOB: _Row("job_verdicts", lambda parts: SlotKey(parts[0], parts[1], int(parts[2]))),
-    Kind.ROLLOUT: _Row("rollouts", _service),
-    Kind.PROJECT: _Row("projects", lambda parts: parts[0]),
-    Kind.SCHEDULER: _Row("schedulers", lambda parts: SchedulerId(parts[0])),
-    Kind.NODE_NAME: _Row("node_names", lambda parts: parts[0], NodeId),
-    Kind.SUBNET: _Row("subnets", lambda parts: int(parts[0]), NodeId),
-    Kind.VIP: _Row("vips", lambda parts: parts[0], lambda text: ServiceKey(*text.split("/", 1))),
-    Kind.NODE_VERDICT: _Row("node_verdicts", lambda parts: NodeId(parts[0])),
-    Kind.CRON: _Row("cron_verdicts", _service),
-    Kind.SCALING: _Row("scalings", _service),
-    Kind.RUN: _Row("run_verdicts", lambda parts: (_service(parts), int(parts[2]))),
-    Kind.EVENT: _Row("events", lambda parts: int(parts[0]), lambda batch: batch.events),
-    Kind.PENDING: _Row("pending", lambda parts: parts[0]),
-    Kind.TOKEN: _Row("tokens", lambda parts: parts[0]),
-    Kind.USER: _Row("users", lambda parts: parts[0]),
-    Kind.INGRESS_KEY: _Row("ingress_keys", lambda parts: parts[0]),
+    Kind.NODE: _TableMapping("nodes", lambda parts: NodeId(parts[0])),
+    Kind.ASSIGNMENT: _TableMapping("assignments", lambda parts: NodeId(parts[0])),
+    Kind.VOLUME: _TableMapping("volume_pins", lambda parts: VolumeKey(parts[0], parts[1])),
+    Kind.JOB: _TableMapping(
+        "job_verdicts", lambda parts: SlotKey(parts[0], parts[1], int(parts[2]))
+    ),
+    Kind.ROLLOUT: _TableMapping("rollouts", _service),
+    Kind.PROJECT: _TableMapping("projects", lambda parts: parts[0]),
+    Kind.SCHEDULER: _TableMapping("schedulers", lambda parts: SchedulerId(parts[0])),
+    Kind.NODE_NAME: _TableMapping("node_names", lambda parts: parts[0], NodeId),
+    Kind.SUBNET: _TableMapping("subnets", lambda parts: int(parts[0]), NodeId),
+    Kind.VIP: _TableMapping(
+        "vips", lambda parts: parts[0], lambda text: ServiceKey(*text.split("/", 1))
+    ),
+    Kind.NODE_VERDICT: _TableMapping("node_verdicts", lambda parts: NodeId(parts[0])),
+    Kind.CRON: _TableMapping("cron_verdicts", _service),
+    Kind.SCALING: _TableMapping("scalings", _service),
+    Kind.RUN: _TableMapping("run_verdicts", lambda parts: (_service(parts), int(parts[2]))),
+    Kind.EVENT: _TableMapping("events", lambda parts: int(parts[0]), lambda batch: batch.events),
+    Kind.PENDING: _TableMapping("pending", lambda parts: parts[0]),
+    Kind.TOKEN: _TableMapping("tokens", lambda parts: parts[0]),
+    Kind.USER: _TableMapping("users", lambda parts: parts[0]),
+    Kind.INGRESS_KEY: _TableMapping("ingress_keys", lambda parts: parts[0]),
 }
 _TABLES: Final = (
     "contents",
@@ -122,20 +126,20 @@ _TABLES: Final = (
     "environment_keys",
     "mod_revisions",
     "sealed_by",
-    *(row.table for row in _ROWS.values()),
+    *(row.table for row in _TABLE_MAPPINGS.values()),
 )
 
 
 # Without these records nothing works, so damage to them is raised.
-_VITAL: Final = frozenset({Kind.CLUSTER, Kind.KEYRING, Kind.AUTHORITY})
-_UNREADABLE: Final = (DrayError, AssertionError, LookupError, TypeError, ValueError)
+_REQUIRED_KINDS: Final = frozenset({Kind.CLUSTER, Kind.KEYRING, Kind.AUTHORITY})
+_DECODE_ERRORS: Final = (DrayError, AssertionError, LookupError, TypeError, ValueError)
 
 
 def decode_change(change: Change) -> Decoded | None:
     """Return a change decoded; None for a key that this version of dray does not know.
 
     Raises:
-        DamagedValue: The cluster's own record, or its keys, cannot be read.
+        DamagedValue: The cluster record, the keyring or the CA record cannot be read.
     """
     key = parse_key(change.key)
     if key is None:
@@ -143,32 +147,32 @@ def decode_change(change: Change) -> Decoded | None:
     if change.item is None or key.kind is Kind.REQUEST:
         return Decoded(key, change.key, change.item)
     try:
-        return _decoded(key, change.item)
-    except _UNREADABLE as error:
-        if key.kind in _VITAL:
+        return _decode_item(key, change.item)
+    except _DECODE_ERRORS as error:
+        if key.kind in _REQUIRED_KINDS:
             raise
         damage = str(error) or type(error).__name__
         return Decoded(key, change.key, change.item, damage=damage)
 
 
-def _decoded(key: ParsedKey, item: Item) -> Decoded | None:
-    found = decode(item)
-    if found is None:
+def _decode_item(key: ParsedKey, item: Item) -> Decoded | None:
+    decoded = decode(item)
+    if decoded is None:
         return None
-    value = found[1]
+    value = decoded[1]
     if isinstance(value, Assignment) and value.node_id != key.parts[0]:
         raise DamagedValue(f"{item.key} holds the assignment of node {value.node_id}")
     if isinstance(value, StagedRecord):
-        changes = (decode_change(_staged_change(each, item)) for each in value.writes)
-        staged = tuple(each for each in changes if each is not None)
+        changes = (decode_change(_staged_change(write, item)) for write in value.writes)
+        staged = tuple(change for change in changes if change is not None)
         return Decoded(key, item.key, item, None, staged)
-    if (row := _ROWS.get(key.kind)) is not None:
-        row.key(key.parts), row.value(value)  # what is wrong with them is damage, too
+    if (row := _TABLE_MAPPINGS.get(key.kind)) is not None:
+        row.key(key.parts), row.value(value)  # an error in either also counts as damage
     return Decoded(key, item.key, item, value)
 
 
 def _staged_change(write: StagedWrite, part: Item) -> Change:
-    """Return the change that a staged write makes, with its part's revision for the time being."""
+    """Return the change that a staged write makes, provisionally at its part's revision."""
     if write.value is None:
         return Change(write.key, None)
     item = Item(write.key, write.value, part.mod_revision, part.mod_revision)
@@ -176,7 +180,7 @@ def _staged_change(write: StagedWrite, part: Item) -> Change:
 
 
 class View:
-    """The content of the store as tables, updated by each change."""
+    """The store's content as in-memory tables, updated incrementally."""
 
     def __init__(self) -> None:
         """Start with nothing."""
@@ -192,8 +196,8 @@ class View:
         self._moves: MovesRecord | None = None
         self._snapshot: Snapshot | None = None
         self._staged: dict[str, dict[str, tuple[Decoded, ...]]] = {}  # by change, then by part
-        self._lost_nodes: set[NodeId] = set()  # whose entries are damaged
-        self._asked: dict[ServiceKey, ServiceRecord] = {}  # as stored, of those that may be scaled
+        self._damaged_nodes: set[NodeId] = set()  # whose records are damaged
+        self._autoscaled: dict[ServiceKey, ServiceRecord] = {}  # autoscaled services as stored
 
     @property
     def has_cluster(self) -> bool:
@@ -208,32 +212,35 @@ class View:
             self._apply(change)
             if isinstance(change.value, PendingRecord):
                 begun.append(change)
-        for change in begun:  # after all others: a listing has some of its writes already
-            self._carry_out(change)
-        if self._lost_nodes and self._cluster is not None:
-            stand_ins = {each: self._stand_in(each, self._cluster) for each in self._lost_nodes}
-            self._own("nodes").update(stand_ins)
+        for change in begun:  # last: a listing may already contain some of its writes
+            self._apply_staged(change)
+        if self._damaged_nodes and self._cluster is not None:
+            placeholders = {
+                node_id: self._placeholder_node(node_id, self._cluster)
+                for node_id in self._damaged_nodes
+            }
+            self._writable_table("nodes").update(placeholders)
 
     def _apply(self, change: Decoded) -> None:
         """Apply one change; an unreadable value leaves its table and is noted as damaged."""
-        self._note_revision(change)
+        self._record_revision(change)
         if change.damage:
-            self._own("damaged")[change.name] = change.damage
+            self._writable_table("damaged")[change.name] = change.damage
         elif change.name in self._tables["damaged"]:
-            del self._own("damaged")[change.name]
+            del self._writable_table("damaged")[change.name]
         if change.key.kind is Kind.NODE:
-            noted = self._lost_nodes.add if change.damage else self._lost_nodes.discard
-            noted(NodeId(change.key.parts[0]))
+            update = self._damaged_nodes.add if change.damage else self._damaged_nodes.discard
+            update(NodeId(change.key.parts[0]))
         if change.damage:
-            with contextlib.suppress(ValueError):  # its key is what is wrong with it
-                self._place(dataclasses.replace(change, item=None, value=None))
+            with contextlib.suppress(ValueError):  # the key itself is malformed
+                self._update_tables(dataclasses.replace(change, item=None, value=None))
         else:
-            self._place(change)
+            self._update_tables(change)
 
-    def _stand_in(self, node_id: NodeId, cluster: ClusterRecord) -> NodeRecord:
-        """Return a paused entry for a node whose own is damaged: it must not look removed."""
+    def _placeholder_node(self, node_id: NodeId, cluster: ClusterRecord) -> NodeRecord:
+        """Return a paused placeholder for a damaged node record, so it does not look removed."""
         names = (name for name, owner in self._tables["node_names"].items() if owner == node_id)
-        numbers = (each for each, owner in self._tables["subnets"].items() if owner == node_id)
+        numbers = (index for index, owner in self._tables["subnets"].items() if owner == node_id)
         number = next(numbers, None)
         return NodeRecord(
             node_id,
@@ -243,7 +250,7 @@ class View:
             availability=Availability.PAUSE,
         )
 
-    def _place(self, change: Decoded) -> None:
+    def _update_tables(self, change: Decoded) -> None:
         match change.key.kind:
             case Kind.CLUSTER:
                 assert change.value is None or isinstance(change.value, ClusterRecord)
@@ -282,15 +289,15 @@ class View:
             case Kind.SCALING:
                 key = _service(change.key.parts)
                 self._set("scalings", key, change, lambda verdict: verdict)
-                self._scale(key)
+                self._apply_scaling(key)
             case kind:
                 if kind is Kind.INGRESS_KEY:
                     self._set("sealed_by", change.name, change, lambda record: record.sealed_by)
-                row = _ROWS[kind]
+                row = _TABLE_MAPPINGS[kind]
                 self._set(row.table, row.key(change.key.parts), change, row.value)
 
     def _stage(self, change: Decoded) -> None:
-        """Keep a part of a staged change, or forget one that was carried out or abandoned."""
+        """Keep a part of a staged change, or drop one that was applied or abandoned."""
         change_id, part = change.key.parts
         parts = self._staged.setdefault(change_id, {})
         if change.item is None:
@@ -300,59 +307,59 @@ class View:
         if not parts:
             del self._staged[change_id]
 
-    def _carry_out(self, begun: Decoded) -> None:
+    def _apply_staged(self, pending: Decoded) -> None:
         """Apply the writes of a staged change, at the revision that named it."""
-        assert isinstance(begun.value, PendingRecord)
-        assert begun.item is not None
-        revision = begun.item.mod_revision
-        for staged in self._staged.get(begun.value.change_id, {}).values():
-            for each in staged:
-                item = each.item and dataclasses.replace(each.item, mod_revision=revision)
-                self._apply(dataclasses.replace(each, item=item))
+        assert isinstance(pending.value, PendingRecord)
+        assert pending.item is not None
+        revision = pending.item.mod_revision
+        for staged in self._staged.get(pending.value.change_id, {}).values():
+            for change in staged:
+                item = change.item and dataclasses.replace(change.item, mod_revision=revision)
+                self._apply(dataclasses.replace(change, item=item))
 
     def _set_service(self, change: Decoded) -> None:
         """Apply a change of a service's revision, with its environment wherever that is stored."""
-        row = _ROWS[change.key.kind]
+        row = _TABLE_MAPPINGS[change.key.kind]
         key = row.key(change.key.parts)
         record = change.value
-        apart = reference_of(record) if isinstance(record, ServiceRecord) else None
-        if apart is not None:
+        environment_key = reference_of(record) if isinstance(record, ServiceRecord) else None
+        if environment_key is not None:
             assert isinstance(record, ServiceRecord)
-            variables = self._tables["environments"].get(apart)
+            variables = self._tables["environments"].get(environment_key)
             if variables is None:
-                damage = f"its environment is missing: {apart}"
+                damage = f"its environment is missing: {environment_key}"
                 self._apply(dataclasses.replace(change, value=None, damage=damage))
                 return
             record = with_environment(record, variables)
-            if self._tables["environment_keys"].get(change.name) != apart:
-                self._own("environment_keys")[change.name] = apart
+            if self._tables["environment_keys"].get(change.name) != environment_key:
+                self._writable_table("environment_keys")[change.name] = environment_key
         elif change.name in self._tables["environment_keys"]:
-            del self._own("environment_keys")[change.name]
-        if record is not None and self._known(row.table, key) == record:
-            return  # a staged write is carried out: it is in the table already
+            del self._writable_table("environment_keys")[change.name]
+        if record is not None and self._stored_record(row.table, key) == record:
+            return  # a staged write reached its key; the table already has it
         self._set(row.table, key, dataclasses.replace(change, value=record), row.value)
         if change.key.kind is Kind.SERVICE:
             service = _service(change.key.parts)
-            self._asked.pop(service, None)
+            self._autoscaled.pop(service, None)
             if isinstance(record, ServiceRecord) and record.spec.dray.autoscale is not None:
-                self._asked[service] = record
-                self._scale(service)
+                self._autoscaled[service] = record
+                self._apply_scaling(service)
 
-    def _known(self, table: str, key: Any) -> object:
+    def _stored_record(self, table: str, key: Any) -> object:
         """Return a service's revision as it was stored."""
-        return self._asked.get(key) or self._tables[table].get(key)
+        return self._autoscaled.get(key) or self._tables[table].get(key)
 
-    def _scale(self, key: ServiceKey) -> None:
-        """Give a service the replicas that the leader has decided on for its revision, if any."""
-        record, verdict = self._asked.get(key), self._tables["scalings"].get(key)
+    def _apply_scaling(self, key: ServiceKey) -> None:
+        """Apply the autoscaler's replica count to a service, if it is for this revision."""
+        record, verdict = self._autoscaled.get(key), self._tables["scalings"].get(key)
         if record is None:
             return
         if verdict is not None and verdict.service_revision == record.revision:
             record = dataclasses.replace(record, spec=record.spec.scaled(verdict.replicas))
-        self._own("services")[key] = record
+        self._writable_table("services")[key] = record
 
     def snapshot(self, revision: StoreRevision) -> Snapshot:
-        """Return everything as it is now; it does not change any more.
+        """Return an immutable snapshot of the current state.
 
         Args:
             revision: The store revision that the tables are at.
@@ -375,8 +382,8 @@ class View:
         )
         return self._snapshot
 
-    def _note_revision(self, change: Decoded) -> None:
-        table = self._own("mod_revisions")
+    def _record_revision(self, change: Decoded) -> None:
+        table = self._writable_table("mod_revisions")
         if change.item is None:
             table.pop(change.name, None)
         else:
@@ -385,13 +392,13 @@ class View:
     def _set(
         self, name: str, key: object, change: Decoded, value_of: Callable[[Any], object]
     ) -> None:
-        table = self._own(name)
+        table = self._writable_table(name)
         if change.item is None:
             table.pop(key, None)
         else:
             table[key] = value_of(change.value)
 
-    def _own(self, name: str) -> dict[Any, Any]:
+    def _writable_table(self, name: str) -> dict[Any, Any]:
         """Return a table for writing, copied if a snapshot shares it."""
         if name in self._shared:
             self._shared.discard(name)

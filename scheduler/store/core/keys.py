@@ -1,4 +1,4 @@
-"""The layout of dray's keys in the store: one function for each key, and a parser.
+"""Defines the layout of dray's keys in etcd: a builder for each key, and a parser.
 
 All keys are below `ROOT`. Parts that users choose are quoted, so that a slash in one (the path of a
 bind mount, say) never makes another key. Numbers that are listed in order have leading zeros.
@@ -68,9 +68,9 @@ KEYRING: Final = ROOT + "keyring"
 LEADER: Final = ROOT + "leader"
 MOVING: Final = ROOT + "moving"
 MOVED: Final = ROOT + "moved"
-"""The record of `CLUSTER`, once the cluster has gone to another etcd."""
+"""Replaces the `CLUSTER` record once the cluster has migrated to another etcd."""
 PORTS: Final = ROOT + "ports"
-"""The last project that published further ports: of two simultaneous writes one is redone."""
+"""The last project that published new ports; makes two concurrent such writes conflict."""
 REBALANCING: Final = ROOT + "rebalancing"
 MOVES: Final = ROOT + "status/moves"
 SEALING: Final = ROOT + "sealing"
@@ -80,7 +80,7 @@ EVENT_SLOT_MAX: Final = 99_999  # five digits: the ring of events has 10,000 by 
 _REMOVED_SLOTS: Final = 65_536
 _DIGITS: Final = 10
 _EVENT_DIGITS: Final = 5
-_MADE_OF: Final = "-._~:@+="  # kept as they are beside letters and digits; etcd takes any byte
+_SAFE_CHARACTERS: Final = "-._~:@+="  # not quoted, like letters and digits; etcd accepts any byte
 
 
 class Kind(enum.Enum):
@@ -123,7 +123,7 @@ class Kind(enum.Enum):
 
 
 # Number of parts after the kind.
-_PARTS: Final[dict[Kind, int]] = {
+_PART_COUNTS: Final[dict[Kind, int]] = {
     Kind.CLUSTER: 0,
     Kind.KEYRING: 0,
     Kind.LEADER: 0,
@@ -176,28 +176,28 @@ def prefix_of(kind: Kind, *parts: str) -> str:
         kind: The kind; one that has parts.
         parts: Fewer than the kind has.
     """
-    assert len(parts) < _PARTS[kind], (kind, parts)
-    return _join(kind, parts) + "/"
+    assert len(parts) < _PART_COUNTS[kind], (kind, parts)
+    return _build_key(kind, parts) + "/"
 
 
 def scheduler_key(scheduler_id: SchedulerId) -> str:
     """Return the key of a running scheduler's `SchedulerRecord`, which is on a lease."""
-    return _join(Kind.SCHEDULER, (scheduler_id,))
+    return _build_key(Kind.SCHEDULER, (scheduler_id,))
 
 
 def project_key(project: str) -> str:
     """Return the key of a project's `ProjectRecord`."""
-    return _join(Kind.PROJECT, (project,))
+    return _build_key(Kind.PROJECT, (project,))
 
 
 def service_key(service: ServiceKey) -> str:
     """Return the key of a service's newest `ServiceRecord`; it exists while the service does."""
-    return _join(Kind.SERVICE, (service.project, service.service))
+    return _build_key(Kind.SERVICE, (service.project, service.service))
 
 
 def revision_key(service: ServiceKey, revision: ServiceRevision) -> str:
     """Return the key of one older, kept `ServiceRecord`, sorted by its number."""
-    return _join(Kind.REVISION, (service.project, service.service, _number(revision)))
+    return _build_key(Kind.REVISION, (service.project, service.service, _number(revision)))
 
 
 def content_key(project: str, kind: ContentKind, key: str, digest: bytes) -> str:
@@ -209,7 +209,7 @@ def content_key(project: str, kind: ContentKind, key: str, digest: bytes) -> str
         key: Key in the Compose file, or the registry's host.
         digest: Of the content: a new content has a new key, and the old one stays while it is used.
     """
-    return _join(Kind.CONTENT, (project, kind.name.lower(), key, digest.hex()))
+    return _build_key(Kind.CONTENT, (project, kind.name.lower(), key, digest.hex()))
 
 
 def environment_key(project: str, digest: str) -> str:
@@ -219,27 +219,27 @@ def environment_key(project: str, digest: str) -> str:
         project: Whose services have it.
         digest: SHA-256 of the record's bytes, in hexadecimal digits.
     """
-    return _join(Kind.ENVIRONMENT, (project, digest))
+    return _build_key(Kind.ENVIRONMENT, (project, digest))
 
 
 def staged_key(change_id: RequestId, part: int) -> str:
     """Return the key of one part of a change that is too large for one transaction, from 0."""
-    return _join(Kind.STAGED, (change_id, _number(part)))
+    return _build_key(Kind.STAGED, (change_id, _number(part)))
 
 
 def pending_key(project: str) -> str:
-    """Return the key of a project's `PendingRecord`; it exists while a change is carried out."""
-    return _join(Kind.PENDING, (project,))
+    """Return the key of a project's `PendingRecord`, which exists while a change is applied."""
+    return _build_key(Kind.PENDING, (project,))
 
 
 def node_key(node_id: NodeId) -> str:
     """Return the key of a node's `NodeRecord`."""
-    return _join(Kind.NODE, (node_id,))
+    return _build_key(Kind.NODE, (node_id,))
 
 
 def node_name_key(name: str) -> str:
     """Return the key that maps a node's name to its id."""
-    return _join(Kind.NODE_NAME, (name,))
+    return _build_key(Kind.NODE_NAME, (name,))
 
 
 def removed_node_key(node_id: NodeId) -> str:
@@ -256,89 +256,89 @@ def subnet_key(number: int) -> str:
     Args:
         number: Position of the subnet in the cluster's range, from 0.
     """
-    return _join(Kind.SUBNET, (_number(number),))
+    return _build_key(Kind.SUBNET, (_number(number),))
 
 
 def vip_key(address: str) -> str:
     """Return the key that maps an address of the services' range to "project/service"."""
-    return _join(Kind.VIP, (address,))
+    return _build_key(Kind.VIP, (address,))
 
 
 def request_key(request_id: RequestId) -> str:
-    """Return the key of the remembered answer to a call, a `RequestRecord`."""
-    return _join(Kind.REQUEST, (request_id,))
+    """Return the key of a `RequestRecord`, the stored response for an idempotency key."""
+    return _build_key(Kind.REQUEST, (request_id,))
 
 
 def assignment_key(node_id: NodeId) -> str:
     """Return the key of a node's assignment, encoded by `assignments`."""
-    return _join(Kind.ASSIGNMENT, (node_id,))
+    return _build_key(Kind.ASSIGNMENT, (node_id,))
 
 
 def job_key(slot: SlotKey) -> str:
     """Return the key of the `JobVerdict` about one slot of a job."""
-    return _join(Kind.JOB, (slot.project, slot.service, _number(slot.slot)))
+    return _build_key(Kind.JOB, (slot.project, slot.service, _number(slot.slot)))
 
 
 def volume_key(project: str, volume: str) -> str:
     """Return the key of the `VolumePin` of one volume."""
-    return _join(Kind.VOLUME, (project, volume))
+    return _build_key(Kind.VOLUME, (project, volume))
 
 
 def rollout_key(service: ServiceKey) -> str:
     """Return the key of a service's `RolloutVerdict`."""
-    return _join(Kind.ROLLOUT, (service.project, service.service))
+    return _build_key(Kind.ROLLOUT, (service.project, service.service))
 
 
 def node_verdict_key(node_id: NodeId) -> str:
     """Return the key of a node's `NodeVerdict`."""
-    return _join(Kind.NODE_VERDICT, (node_id,))
+    return _build_key(Kind.NODE_VERDICT, (node_id,))
 
 
 def cron_key(service: ServiceKey) -> str:
     """Return the key of a job's `CronVerdict`."""
-    return _join(Kind.CRON, (service.project, service.service))
+    return _build_key(Kind.CRON, (service.project, service.service))
 
 
 def scaling_key(service: ServiceKey) -> str:
     """Return the key of the `ScalingVerdict` of a service that is scaled automatically."""
-    return _join(Kind.SCALING, (service.project, service.service))
+    return _build_key(Kind.SCALING, (service.project, service.service))
 
 
 def run_key(job: ServiceKey, number: int) -> str:
     """Return the key of the `RunVerdict` about one run of a job."""
-    return _join(Kind.RUN, (job.project, job.service, _number(number)))
+    return _build_key(Kind.RUN, (job.project, job.service, _number(number)))
 
 
 def event_key(slot: int) -> str:
-    """Return the key of one slot of the ring of events, an `EventBatch`."""
+    """Return the key of an `EventBatch`, one slot of the event ring buffer."""
     assert 0 <= slot <= EVENT_SLOT_MAX, slot
-    return _join(Kind.EVENT, (f"{slot:0{_EVENT_DIGITS}d}",))
+    return _build_key(Kind.EVENT, (f"{slot:0{_EVENT_DIGITS}d}",))
 
 
 def token_key(token_id: str) -> str:
-    """Return the key of a `TokenRecord`. Ended ones are deleted when a token is made."""
-    return _join(Kind.TOKEN, (token_id,))
+    """Return the key of a `TokenRecord`. Expired ones are deleted when a token is created."""
+    return _build_key(Kind.TOKEN, (token_id,))
 
 
 def user_key(name: str) -> str:
     """Return the key of a `User`."""
-    return _join(Kind.USER, (name,))
+    return _build_key(Kind.USER, (name,))
 
 
 def ingress_key(name: str) -> str:
-    """Return the key of an `IngressKey`, which is called by a host name or by its purpose."""
-    return _join(Kind.INGRESS_KEY, (name,))
+    """Return the key of an `IngressKey`, named by a host name or by its purpose."""
+    return _build_key(Kind.INGRESS_KEY, (name,))
 
 
 def parse_key(key: str) -> ParsedKey | None:
-    """Return a key parsed; None for one that this version of dray does not know."""
+    """Parse a key; return None if this version of dray does not know it."""
     if not key.startswith(ROOT):
         return None
     words = key[len(ROOT) :].split("/")
     depth = 2 if words[0] == "status" else 1
     kind = _KINDS.get("/".join(words[:depth]))
     parts = tuple(map(unquote, words[depth:]))
-    if kind is None or len(parts) != _PARTS[kind] or not all(parts):
+    if kind is None or len(parts) != _PART_COUNTS[kind] or not all(parts):
         return None
     return ParsedKey(kind, parts)
 
@@ -346,9 +346,9 @@ def parse_key(key: str) -> ParsedKey | None:
 _KINDS: Final = {kind.value: kind for kind in Kind}
 
 
-def _join(kind: Kind, parts: tuple[str, ...]) -> str:
+def _build_key(kind: Kind, parts: tuple[str, ...]) -> str:
     assert all(parts), f"an empty part in a key of {kind.value}"
-    return "/".join((ROOT + kind.value, *(quote(part, safe=_MADE_OF) for part in parts)))
+    return "/".join((ROOT + kind.value, *(quote(part, safe=_SAFE_CHARACTERS) for part in parts)))
 
 
 def _number(value: int) -> str:

@@ -1,6 +1,7 @@
-"""The records that the scheduler stores beside the values of `dray.model`.
+"""Defines the records that only the scheduler stores, in addition to those of `dray.model`.
 
-`codec` encodes them. The messages of the same names are in
+A "verdict" is a result that the leader has determined and stored, such as a job's exit code.
+`codec` encodes the records. The messages of the same names are in
 `proto/scheduler/store/v1/records.proto`: a new field goes into both.
 """
 
@@ -67,17 +68,17 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class LeaderRecord:
-    """The leader. The create revision of its key is the other half of the epoch.
+    """The elected leader. Its generation and its key's create revision form the epoch.
 
     Attributes:
         scheduler_id: The scheduler.
         cluster_id: Its cluster.
         generation: Generation of the cluster when it was elected.
         address: Where nodes and users reach it, "10.0.0.1:7400".
-        node_id: Node id of its host; None: it runs on a machine that is no node.
+        node_id: Node id of its host; None: it runs on a host that is no node.
         version: Its version of dray.
         since_unix_s: When it was elected.
-        lease: Its lease, which a scheduler that has proof of its death revokes.
+        lease: Its lease, which another scheduler revokes once it has proof that it is dead.
     """
 
     scheduler_id: SchedulerId
@@ -98,13 +99,13 @@ class SchedulerRecord:
         scheduler_id: The scheduler.
         address: Where nodes and users reach it, "10.0.0.1:7400".
         version: Its version of dray.
-        node_id: Node id of its host; None: it runs on a machine that is no node.
+        node_id: Node id of its host; None: it runs on a host that is no node.
         since_unix_s: When it started.
-        reads: Its `codec.READS`: the newest records of the store that it can read.
+        reads: Its `codec.READS`: the newest store format that it can read.
         backup_problem: Why its last backup of the cluster failed; empty: it did not, or makes none.
-        store_signer: Id of the authority that has signed what its machine's etcd shows; empty: dray
-            does not run one there, or an older release started it.
-        store_trusted: Ids of the authorities that this etcd trusts until it starts again.
+        store_signer: Id of the CA that signed the certificate of its host's etcd; empty: there is
+            no managed etcd there, or an older release started it.
+        store_trusted: Ids of the CAs that this etcd trusts until it restarts.
     """
 
     scheduler_id: SchedulerId
@@ -135,12 +136,12 @@ class RevisionCounter:
 
 @dataclass(frozen=True, slots=True)
 class Promotion:
-    """Somebody has said that a canary update is to go on.
+    """A user's request to promote a canary update.
 
     Attributes:
         service: Name of the service.
         service_revision: The revision that it is updated to.
-        step: The step that it is to leave: said twice, it counts once.
+        step: The step that it leaves, which makes a repeated request idempotent.
     """
 
     service: str
@@ -165,7 +166,7 @@ class ServiceUndo:
 
 @dataclass(frozen=True, slots=True)
 class ApplyUndo:
-    """What an apply replaced in a project.
+    """The state that an apply replaced in a project, kept for rolling it back.
 
     Attributes:
         parts: The earlier form of the networks, volumes and configs that it changed or removed.
@@ -187,13 +188,13 @@ class ProjectRecord:
         contents: Its configs, secrets and registry credentials; each is stored under its digest.
         created_unix_s: When it was first applied.
         updated_unix_s: When it was last applied.
-        is_removing: Its services are gone; the record goes when its last task has ended.
+        is_removing: Its services are deleted; the record is deleted once its last task stops.
         remove_volumes: Its volumes go with it.
         counters: The last revision number of each service that it ever had, sorted by name, so
             that a service which is added again goes on counting. At most 10,000.
         request_id: The call that wrote it last, or None.
-        by: The user who made that call; empty: it is not known.
-        promotions: Updates that are to go on, at most one a service, sorted by its name.
+        by: The user who made that call; empty: unknown.
+        promotions: Requested promotions, at most one per service, sorted by its name.
         undo: What undoes the last apply; None: there is nothing to undo.
     """
 
@@ -216,9 +217,9 @@ class ContentRecord:
 
     Attributes:
         ref: What it is.
-        content: The bytes; sealed for secrets and credentials.
+        content: The bytes; encrypted for secrets and credentials.
         salt: Salt of the digest; empty for configs.
-        sealed_by: Number of the key that sealed it; 0: it is not sealed.
+        sealed_by: Number of the key that encrypted it; 0: it is not encrypted.
         created_unix_s: When it was stored.
     """
 
@@ -257,14 +258,14 @@ class StagedRecord:
 
 @dataclass(frozen=True, slots=True)
 class PendingRecord:
-    """A change of a project that holds, and whose writes are still being carried out."""
+    """Marks a staged project change as committed, while its writes are being applied."""
 
     change_id: RequestId
 
 
 @dataclass(frozen=True, slots=True)
 class RequestRecord:
-    """The answer to a call that may be repeated.
+    """The stored response to a write, which makes retries with its id idempotent.
 
     Attributes:
         request_id: The call.
@@ -283,7 +284,7 @@ class RequestRecord:
 
 @dataclass(frozen=True, slots=True)
 class EventBatch:
-    """The events in one slot of the ring, by sequence."""
+    """The events in one slot of the event ring buffer, by sequence."""
 
     events: tuple[Event, ...] = ()
 
@@ -296,10 +297,10 @@ class JobVerdict:
         slot: The slot.
         service_revision: The revision that it ran.
         exit_code: 0: it completed.
-        reason: The reason that its node reported, for people; may be empty.
-        node_id: The node that it ran on, and has its output; None: it is not known.
-        started_unix_s: When its container started; 0: it never did, or it is not known.
-        ended_unix_s: When it ended; 0: it is not known.
+        reason: The reason that its node reported, for display; may be empty.
+        node_id: The node that it ran on, and has its output; None: unknown.
+        started_unix_s: When its container started; 0: it never did, or unknown.
+        ended_unix_s: When it ended; 0: unknown.
     """
 
     slot: SlotKey
@@ -313,7 +314,7 @@ class JobVerdict:
 
 @dataclass(frozen=True, slots=True)
 class VolumeCopy:
-    """A copy of a volume that another one has replaced.
+    """A stale copy of a volume, which another copy has replaced.
 
     Attributes:
         node_id: Its node.
@@ -339,8 +340,8 @@ class VolumePin:
         since_unix_s: When it was pinned.
         is_made: The node has reported the volume, so it is never created again, which would lose
             its data.
-        export: Data on a network file system, "nfs4 files:/srv/shop": any node that has the same at
-            that path will do. Empty: the data is on the node.
+        export: The network file system that holds the data, "nfs4 files:/srv/shop": any node that
+            mounts it at that path qualifies. Empty: the data is on the node.
         generation: Generation of the current copy; it grows when another copy replaces it.
         node_name: Name of the node, for when it is removed; empty: not known.
         stale_copies: Replaced copies that may still exist, oldest first.
@@ -363,12 +364,12 @@ class VolumePin:
 
 @dataclass(frozen=True, slots=True)
 class NodeVerdict:
-    """The leader's lasting conclusion about a node.
+    """The leader's stored record that a node is down or was removed.
 
     Attributes:
         node_id: The node.
         down_since_unix_s: When it went down or was removed; 0: it is not down, or was just removed.
-        by: The user who has just removed it; empty: nobody has, or it is not known.
+        by: The user who has just removed it; empty: nobody has, or unknown.
     """
 
     node_id: NodeId
@@ -391,13 +392,13 @@ class RolloutBatch:
 
 @dataclass(frozen=True, slots=True)
 class CanaryVerdict:
-    """How far a canary update is.
+    """The progress of a canary update.
 
     Attributes:
         step: Number of the step, from 1; 0: the steps are over.
-        percent: Per cent of the traffic that the new revision gets.
+        percent: Percent of the traffic that the new revision gets.
         since_unix_s: Since when it gets what the step gives it; 0: its tasks are not ready yet.
-        based_unix_s: When the present look at its errors began.
+        based_unix_s: When the current error measurement window began.
         old_requests: Requests to the old revision that had been counted by then.
         old_errors: Those of them that had failed.
         new_requests: Requests to the new revision.
@@ -420,16 +421,16 @@ class CanaryVerdict:
 
     @property
     def old_base(self) -> RequestCounts:
-        """What had been counted of the old revision when the look began."""
+        """The old revision's request counts at the start of the window."""
         return RequestCounts(self.old_requests, self.old_errors)
 
     @property
     def new_base(self) -> RequestCounts:
-        """The same of the new one."""
+        """The new revision's request counts at the start of the window."""
         return RequestCounts(self.new_requests, self.new_errors)
 
     def based_on(self, old: RequestCounts, new: RequestCounts, now_unix_s: float) -> CanaryVerdict:
-        """Return it with a look at errors that begins now."""
+        """Return a copy whose error measurement window starts now."""
         return replace(
             self,
             based_unix_s=now_unix_s,
@@ -441,7 +442,7 @@ class CanaryVerdict:
 
     @property
     def share(self) -> int | None:
-        """What nodes are told of the new revision: its per cent; None: it is like any other."""
+        """The new revision's traffic percentage for nodes; None: no traffic split."""
         return self.percent if self.step else None
 
 
@@ -474,15 +475,15 @@ class RolloutVerdict:
 
 @dataclass(frozen=True, slots=True)
 class CronVerdict:
-    """How far the clock of a job has come.
+    """The progress of a job's cron schedule.
 
     Attributes:
         service: The job.
-        tick_unix_s: It was decided of every tick up to this time.
-        schedule: The schedule that this was counted by, with its time zone. Another one is counted
-            from the time at which it is first seen.
-        waits_unix_s: A tick that waits for the end of the run before it; 0: none does.
-        skipped_unix_s: The last tick that the job did not run for; 0: there was none.
+        tick_unix_s: All scheduled times up to this one have been handled.
+        schedule: The schedule that it refers to, with its time zone. A changed schedule starts from
+            when it is first seen.
+        waits_unix_s: The scheduled time of a run that waits for the previous one; 0: none.
+        skipped_unix_s: The last scheduled time that was skipped; 0: none.
         skipped_reason: Why it did not.
     """
 
@@ -496,18 +497,18 @@ class CronVerdict:
 
 @dataclass(frozen=True, slots=True)
 class RunVerdict:
-    """How one run of a job ended. The last `RUNS_KEPT` of each job are kept.
+    """The result of one run of a job. The last `RUNS_KEPT` of each job are kept.
 
     Attributes:
         job: The job, or the service that it was made from.
         run: The run as its service had it.
-        created_unix_s: When it was made.
+        created_unix_s: When it was created.
         started_unix_s: When its first container started; 0: none did.
         ended_unix_s: When its last container ended.
         exit_code: 0: all of it completed; else that of the first slot that failed.
-        reason: Why that one failed, for people; may be empty.
+        reason: Why that one failed, for display; may be empty.
         node_ids: The nodes that have its output, at most 100.
-        by: Who asked for it, or applied the job; empty: it is not known.
+        by: Who asked for it, or applied the job; empty: unknown.
     """
 
     job: ServiceKey
@@ -523,14 +524,14 @@ class RunVerdict:
 
 @dataclass(frozen=True, slots=True)
 class ScalingVerdict:
-    """How many replicas the leader has decided on for a service that is scaled automatically.
+    """The replica count that the autoscaler chose for a service.
 
     Attributes:
         service: The service.
-        service_revision: The revision that it holds for: a newer one starts with its own number.
-        replicas: What it has instead of the revision's number.
+        service_revision: The revision that it applies to; a newer one starts with its own count.
+        replicas: Overrides the revision's replica count.
         since_unix_s: When that was decided.
-        reason: Why, for people.
+        reason: Why, for display.
     """
 
     service: ServiceKey
@@ -542,13 +543,13 @@ class ScalingVerdict:
 
 @dataclass(frozen=True, slots=True)
 class SigningKey:
-    """A key that signs certificates, with its own certificate.
+    """A CA's certificate and encrypted private key.
 
     Attributes:
         certificate: Its certificate, PEM.
-        private_key: PEM, sealed; empty: what it signed is trusted, and it signs no more.
-        sealed_by: Number of the key that sealed it.
-        created_unix_s: When it was made.
+        private_key: PEM, encrypted; empty: the CA is still trusted but no longer signs.
+        sealed_by: Number of the key that encrypted it.
+        created_unix_s: When it was created.
     """
 
     certificate: bytes
@@ -563,11 +564,11 @@ class SigningKey:
 
 @dataclass(frozen=True, slots=True)
 class AuthorityRecord:
-    """The authorities of a cluster that issues its own certificates.
+    """The CAs of a cluster that issues its own certificates.
 
     Attributes:
-        cluster: For machines and people. The first signs; all are trusted. At most 8.
-        store: For the store's members, and for schedulers at the store. The first signs.
+        cluster: For nodes and users. The first signs; all are trusted. At most 8.
+        store: For etcd's members and the schedulers' etcd clients. The first signs.
     """
 
     cluster: tuple[SigningKey, ...] = ()
@@ -576,7 +577,7 @@ class AuthorityRecord:
 
 @dataclass(frozen=True, slots=True)
 class TokenRecord:
-    """A token, and its certificate (PEM), which signs those that its users show."""
+    """A join token, and its CA certificate (PEM), which verifies its holders' certificates."""
 
     token: JoinToken
     certificate: bytes = b""
@@ -584,13 +585,13 @@ class TokenRecord:
 
 @dataclass(frozen=True, slots=True)
 class SealedKey:
-    """A key that secrets are sealed with. Schedulers have the keys themselves in a file.
+    """An encryption key of secrets. Schedulers keep the plain keys in a file.
 
     Attributes:
         number: The beginning of its digest, as in `ContentRecord.sealed_by`.
-        content: The key, sealed with an older one; empty: all schedulers have it.
-        sealed_by: Number of the key that sealed it.
-        created_unix_s: When it was made; 0: with the cluster.
+        content: The key, encrypted with an older one; empty: all schedulers have it.
+        sealed_by: Number of the key that encrypted it.
+        created_unix_s: When it was created; 0: with the cluster.
     """
 
     number: int
@@ -601,11 +602,11 @@ class SealedKey:
 
 @dataclass(frozen=True, slots=True)
 class SealingRecord:
-    """The keys that schedulers have, once one was replaced. Others in their files are forgotten.
+    """The state of secret key rotation. Schedulers drop unlisted keys from their files.
 
     Attributes:
         keys: The newest first, at most 8.
-        sealing: Number of the one that seals.
+        sealing: Number of the current key, which encrypts new data.
         holders: Ids of the schedulers that have the newest in their file.
     """
 
@@ -616,24 +617,23 @@ class SealingRecord:
 
 @dataclass(frozen=True, slots=True)
 class IngressKey:
-    """A private key of the cluster's proxies, and what belongs to it.
+    """An ingress certificate, ACME account or local CA, with its private key.
 
     Attributes:
         name: Host name that the certificate is for; `ACCOUNT` or `AUTHORITY`.
-        public: The certificate and those between it and its authority, PEM; of an account its
-            address. Empty: there is none yet.
-        private_key: PEM, sealed.
-        sealed_by: Number of the key that sealed it; 0: it is not sealed.
+        public: The certificate chain, PEM, or an account's URL. Empty: there is none yet.
+        private_key: PEM, encrypted.
+        sealed_by: Number of the key that encrypted it; 0: it is not encrypted.
         issuer: Who issued it, or is asked to.
-        begins_unix_s: From when on the certificate holds.
-        ends_unix_s: Until when.
-        problem: Why the last try to get another one failed; empty: it did not.
-        failures: Tries that have failed in a row.
+        begins_unix_s: Start of the certificate's validity.
+        ends_unix_s: Its expiry.
+        problem: Why the last attempt to obtain a certificate failed; empty: it did not.
+        failures: Consecutive failed attempts.
         failed_unix_s: When the last one failed.
     """
 
     ACCOUNT: ClassVar[str] = "@account"
-    """Name of the key of the account at a certificate authority."""
+    """Name of the ACME account's key."""
     AUTHORITY: ClassVar[str] = "@authority"
     """Name of the key that signs certificates for names that are not public."""
 
@@ -651,12 +651,12 @@ class IngressKey:
 
 @dataclass(frozen=True, slots=True)
 class MoveRecord:
-    """Where a cluster goes that gets certificates. The leader tells all nodes, then deletes it.
+    """The target of a cluster's migration to mTLS. The leader notifies all nodes, then deletes it.
 
     Attributes:
-        scheduler: Address of the scheduler that will answer there.
-        token: For workers.
-        manager_token: For machines that have a scheduler.
+        scheduler: Address of the scheduler to rejoin.
+        token: Join token for workers.
+        manager_token: Join token for managers.
     """
 
     scheduler: str
@@ -666,13 +666,13 @@ class MoveRecord:
 
 @dataclass(frozen=True, slots=True)
 class RebalanceOrder:
-    """Moves that a user has asked for.
+    """A user's request to rebalance.
 
     Attributes:
         run_id: Id of the run.
         goal: What it aims at.
         moves_max: Most moves.
-        by: Who asked; empty: it is not known.
+        by: Who asked; empty: unknown.
     """
 
     run_id: RequestId
@@ -683,12 +683,12 @@ class RebalanceOrder:
 
 @dataclass(frozen=True, slots=True)
 class RebalancingRecord:
-    """What users have said about moving tasks to even out the nodes.
+    """The rebalancing settings and requests of users.
 
     Attributes:
-        settings: What the cluster does by itself.
-        order: The last moves that were asked for, or None.
-        stopped: Id of the run that begins no further moves, or None.
+        settings: Automatic rebalancing settings.
+        order: The last rebalancing request, or None.
+        stopped: Id of a run that was told to start no more moves, or None.
     """
 
     settings: RebalanceSettings = RebalanceSettings()
@@ -698,15 +698,15 @@ class RebalancingRecord:
 
 @dataclass(frozen=True, slots=True)
 class TaskMove:
-    """One task that is to go to another node.
+    """One task that rebalancing moves to another node.
 
     Attributes:
         slot: Its slot.
-        task_id: The task that ends once its successor runs.
+        task_id: The task that stops once its replacement runs.
         from_node: Its node.
         to_node: The node of its successor.
         since_unix_s: When this was decided.
-        is_given_up: The successor does not run: it ends, and the task stays.
+        is_given_up: The replacement failed to run: it is stopped, and the task stays.
     """
 
     slot: SlotKey
@@ -719,21 +719,21 @@ class TaskMove:
 
 @dataclass(frozen=True, slots=True)
 class MovesRun:
-    """Moves that belong together.
+    """One rebalancing operation and its progress.
 
     Attributes:
         run_id: Its id.
         goal: What it aims at.
         is_automatic: The cluster began it by itself.
         reason: Why it began.
-        by: Who asked for it; empty: nobody, or it is not known.
+        by: Who asked for it; empty: nobody, or unknown.
         started_unix_s: When it began.
         ended_unix_s: When it ended; 0: it goes on.
         moves_left: How many further moves it may begin.
         moved: Tasks that have moved.
         failed: Tasks whose successor did not run.
-        moves: Tasks on the move.
-        left_alone: Services that it leaves alone from now on, since a move of theirs failed.
+        moves: Moves in progress.
+        left_alone: Services that it skips from now on, because one of their moves failed.
     """
 
     run_id: RequestId
@@ -752,13 +752,13 @@ class MovesRun:
 
 @dataclass(frozen=True, slots=True)
 class MovesRecord:
-    """What the leader does to even out the nodes.
+    """The leader's rebalancing state.
 
     Attributes:
         run: The last run, or None.
-        order_id: The last order that was taken up, or None.
-        node_ids: The nodes that tasks were evened out over: another one is new, or is back.
-        looked_unix_s: When the daily look was taken last; 0: never.
+        order_id: The last request that was started, or None.
+        node_ids: The nodes at the last rebalancing; any other node is new or has returned.
+        looked_unix_s: When the daily check last ran; 0: never.
     """
 
     run: MovesRun | None = None

@@ -1,9 +1,9 @@
-"""Stores a large environment once, however many services and revisions use it.
+"""Deduplicates large sets of environment variables that services and revisions share.
 
-It has a key of its own, named after its digest, and is written before the first revision that
-refers to it. Such a revision is stored with one variable without a name, which no file can ask for;
-its value is the digest. So a change of a large project writes little, and etcd's limits apply to
-the change, not to the project.
+Such an environment is stored under its digest, before the first revision that refers to it. That
+revision holds a single variable with an empty name, which no file can define, and the digest as its
+value. So a change to a large project writes little, and etcd's limits apply to the change, not to
+the project.
 
 Readers of the store never see this: `fold.View` puts the environments back. Writes that fit into
 one transaction keep the environment in the revision, unless it is stored separately already.
@@ -34,8 +34,8 @@ __all__ = [
 
 APART_BYTES_MIN: Final = 4_096  # smaller ones are not worth a key of their own
 INLINE_BYTES_MAX: Final = 524_288  # of all environments of one write; it has a transaction of 1 MiB
-_DIGEST: Final = "sha256:"
-_DIGITS: Final = 64
+_DIGEST_PREFIX: Final = "sha256:"
+_DIGEST_DIGITS: Final = 64
 
 
 def environment_of(record: ServiceRecord) -> tuple[EnvVar, ...]:
@@ -45,7 +45,7 @@ def environment_of(record: ServiceRecord) -> tuple[EnvVar, ...]:
 
 def environment_bytes(variables: tuple[EnvVar, ...]) -> int:
     """Return the approximate size of an environment, without encoding it."""
-    return sum(len(each.name) + len(each.value or "") + 8 for each in variables)
+    return sum(len(variable.name) + len(variable.value or "") + 8 for variable in variables)
 
 
 def reference_of(record: ServiceRecord) -> str | None:
@@ -53,7 +53,7 @@ def reference_of(record: ServiceRecord) -> str | None:
     variables = environment_of(record)
     if len(variables) != 1 or variables[0].name:
         return None
-    digest = _digest(variables[0])
+    digest = _parse_digest(variables[0])
     return None if digest is None else environment_key(record.project, digest)
 
 
@@ -69,8 +69,8 @@ class Environments:
     """Decides which environments one write of a project shares, and encodes its revisions.
 
     Attributes:
-        ahead: What must be stored before the write. An environment that no revision refers to any
-            more is stored again, because the leader may be about to delete it.
+        ahead: Writes that must come first. An unreferenced environment is stored again, because the
+            leader may be about to delete it.
     """
 
     def __init__(
@@ -86,30 +86,30 @@ class Environments:
         inline_bytes = sum(
             environment_bytes(environment_of(record))
             for record in revisions
-            if record is not None and self._known(record) is None
+            if record is not None and self._existing_key(record) is None
         )
-        self._is_apart = inline_bytes > INLINE_BYTES_MAX
+        self._should_share = inline_bytes > INLINE_BYTES_MAX
 
     def encoded(self, record: ServiceRecord) -> bytes:
         """Return a revision as it is stored."""
         variables = environment_of(record)
-        key = self._known(record)
-        if key is None and self._is_apart and environment_bytes(variables) >= APART_BYTES_MIN:
-            key = self._keys.get(variables) or self._stored(variables)
+        key = self._existing_key(record)
+        if key is None and self._should_share and environment_bytes(variables) >= APART_BYTES_MIN:
+            key = self._keys.get(variables) or self._queue_environment(variables)
         if key is None:
             return encode(record)
         digest = key.rpartition("/")[2]
-        return encode(with_environment(record, (EnvVar("", _DIGEST + digest),)))
+        return encode(with_environment(record, (EnvVar("", _DIGEST_PREFIX + digest),)))
 
-    def _known(self, record: ServiceRecord) -> str | None:
+    def _existing_key(self, record: ServiceRecord) -> str | None:
         """Return the key of the environment, if the service's newest revision shares it."""
         newest = service_key(ServiceKey(record.project, record.spec.name))
         key = self._snapshot.environment_keys.get(newest)
         is_same = key is not None and self._snapshot.environments[key] == environment_of(record)
         return key if is_same else None
 
-    def _stored(self, variables: tuple[EnvVar, ...]) -> str:
-        """Return the key of an environment, and note that it must be stored if it is not."""
+    def _queue_environment(self, variables: tuple[EnvVar, ...]) -> str:
+        """Return an environment's key, and queue its write unless a revision already uses it."""
         value = encode(EnvironmentRecord(variables))
         key = environment_key(self._project, hashlib.sha256(value).hexdigest())
         self._keys[variables] = key
@@ -120,7 +120,9 @@ class Environments:
         return key
 
 
-def _digest(variable: EnvVar) -> str | None:
+def _parse_digest(variable: EnvVar) -> str | None:
     value = variable.value or ""
-    is_one = value.startswith(_DIGEST) and len(value) == len(_DIGEST) + _DIGITS
-    return value.removeprefix(_DIGEST) if is_one else None
+    is_digest = (
+        value.startswith(_DIGEST_PREFIX) and len(value) == len(_DIGEST_PREFIX) + _DIGEST_DIGITS
+    )
+    return value.removeprefix(_DIGEST_PREFIX) if is_digest else None

@@ -1,7 +1,7 @@
-"""An immutable view of the whole store at one revision.
+"""Defines `Snapshot`, an immutable view of the whole store at one revision.
 
-A round plans from a `Snapshot` and commits against the mod revisions in it, so that nothing that
-was changed in the meantime is overwritten.
+A scheduling round plans from a `Snapshot` and commits with compare-and-swap on its mod revisions,
+so that concurrent changes are never overwritten.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class VolumeKey:
 
 @dataclass(frozen=True, slots=True)
 class Leader:
-    """The leader, and the create revision of its key: the other half of its epoch."""
+    """The leader, and the create revision of its key, which is part of its epoch."""
 
     record: LeaderRecord
     create_revision: StoreRevision
@@ -71,16 +71,16 @@ class Leader:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """The store at one revision, without the bytes of contents and the answers to calls.
+    """The store at one revision, without config and secret bytes and stored responses.
 
     Attributes:
         cluster: The cluster itself.
         revision: Store revision of the view.
-        services: The newest revision of every service that should run, with the replicas that
-            automatic scaling has decided on. Tasks of a service that is not here are to end.
+        services: The newest revision of every service that should run, with the autoscaler's
+            replica count. Tasks of a service that is not here must stop.
         revisions: Older revisions, for tasks that still run them and for users. The newest one is
             in `services`, and moves here when another one follows or the service is removed.
-        nodes: The registry.
+        nodes: The node records.
         assignments: What every node should run. A node without one was never assigned anything:
             that is *unknown*, not empty.
         volume_pins: The nodes that hold volumes' data.
@@ -94,23 +94,23 @@ class Snapshot:
         node_names: Nodes by name.
         subnets: Nodes by the position of their subnet in the cluster's range.
         vips: Services by their address in the services' range.
-        node_verdicts: The leader's lasting conclusions about nodes.
+        node_verdicts: The leader's records of nodes that are down or removed.
         scalings: The decisions of automatic scaling; `services` has their numbers already.
-        cron_verdicts: How far the clocks of jobs have come.
-        run_verdicts: How the last runs of jobs ended, by job and number.
-        events: The events of each slot of the ring.
-        pending: Large changes of projects whose writes are still being carried out, by project.
-            The snapshot contains them completely.
+        cron_verdicts: The progress of jobs' schedules.
+        run_verdicts: The results of jobs' last runs, by job and number.
+        events: The events in each slot of the ring buffer.
+        pending: Large changes of projects whose writes are still being applied, by project. The
+            snapshot contains them completely.
         environments: Large environments that are stored separately, by key of the store.
         environment_keys: The environment of each revision that refers to one, by key.
-        authority: The cluster's own authorities; None: it issues no certificates.
-        sealing: The keys that secrets are sealed with; None: none was ever replaced.
-        moving: Where the cluster goes that gets certificates; None: it stays.
-        rebalancing: What users have said about moving tasks to even out the nodes, or None.
-        moves: What the leader does about it, or None.
-        sealed_by: Number of the key that sealed each content and each key of the proxies, by key of
-            the store; 0: none did.
-        tokens: Tokens with which machines and people join, by id.
+        authority: The cluster's own CAs; None: it issues no certificates.
+        sealing: The encryption keys of secrets; None: they were never rotated.
+        moving: The target of a migration to mTLS; None: there is none.
+        rebalancing: Users' rebalancing settings and requests, or None.
+        moves: The leader's rebalancing state, or None.
+        sealed_by: Number of the key that encrypted each content and each key of the proxies, by key
+            of the store; 0: none did.
+        tokens: Join tokens by id.
         users: The users by name.
         ingress_keys: The keys of the cluster's proxies by name, with their certificates.
         mod_revisions: Mod revision of every existing key, for compare-and-set.
@@ -168,10 +168,10 @@ class Snapshot:
     @property
     def scheduler_addresses(self) -> tuple[str, ...]:
         """Where schedulers are reached, the leader's first."""
-        found = [record.address for _, record in sorted(self.schedulers.items())]
+        addresses = [record.address for _, record in sorted(self.schedulers.items())]
         if self.leader is not None:
-            found.insert(0, self.leader.record.address)
-        return tuple(dict.fromkeys(found))[:ADDRESSES_MAX]
+            addresses.insert(0, self.leader.record.address)
+        return tuple(dict.fromkeys(addresses))[:ADDRESSES_MAX]
 
 
 def differing(before: Mapping[_Key, object], after: Mapping[_Key, object]) -> list[_Key]:

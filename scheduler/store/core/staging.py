@@ -1,19 +1,18 @@
-"""Makes a change visible at one revision although it is too large for one transaction of etcd.
+"""Commits a change atomically even when it is too large for one etcd transaction.
 
 1. Values that have no effect until something refers to them are stored first: large environments
    (`shared_environments`).
-2. The writes of the change are stored as well, in parts below an id of its own. They have no
-   effect: `fold.View` keeps them apart.
+2. The change's writes are stored as data, in parts below a change id. They have no effect yet:
+   `fold.View` keeps them separate.
 3. One small transaction, with all compares of the change, writes the project's record and a
    `PendingRecord` that names the change. From its revision on every reader sees all of it.
-4. The writes are carried out, one transaction for each part, which also deletes the part. The last
-   one deletes the `PendingRecord`.
+4. The writes are applied, in one transaction per part, which also deletes the part. The last
+   transaction deletes the `PendingRecord`.
 
-A writer that dies before step 3 has changed nothing, and the leader removes what it leaves
-(`leader/cleanup.py`). One that dies after it has changed everything, and the next writer of the
-project, or the leader, completes step 4. Several may do so at the same time, since a part is
-carried out only while it exists. Until then nobody else writes the project
-(`api/writes/commit.py`).
+A writer that dies before step 3 has changed nothing, and the leader removes its leftovers
+(`leader/cleanup.py`). One that dies after it has committed everything, and the project's next
+writer, or the leader, completes step 4. Several may do so concurrently, since a part is applied
+only while it exists. Until then no other write of the project is accepted (`api/writes/commit.py`).
 """
 
 from __future__ import annotations
@@ -52,11 +51,11 @@ __all__ = [
     "store_ahead",
 ]
 
-PART_KEYS_MAX: Final = TXN_KEYS_MAX - 1  # one is the part's own
-PART_BYTES_MAX: Final = TXN_BYTES_MAX - 65_536  # the rest is what a part says of each write
+PART_KEYS_MAX: Final = TXN_KEYS_MAX - 1  # one is for the part's own key
+PART_BYTES_MAX: Final = TXN_BYTES_MAX - 65_536  # the rest is for per-write overhead
 
 Claim = tuple[Compare, Put]
-"""A key that is written before a change, and the condition for that."""
+"""A key that is reserved before a change, and the condition for writing it."""
 
 
 def size_of(operation: Operation) -> int:
@@ -86,20 +85,23 @@ async def store_ahead(store: Store, puts: Iterable[Put]) -> None:
 
 
 async def claim(store: Store, claims: Iterable[Claim]) -> Conflict | None:
-    """Write keys before a change; return the conflict if somebody else has one of them."""
+    """Reserve keys before a change; return the conflict if one is already taken."""
     compares = {put.key: compare for compare, put in claims}
     for part in cut(put for _, put in claims):
         txn = Txn(tuple(compares[put.key] for put in part), part, applies_once=True)
         outcome = await store.commit(txn)
-        if isinstance(outcome, Conflict) and not _is_own(outcome, part):
+        if isinstance(outcome, Conflict) and not _is_own_write(outcome, part):
             return outcome
     return None
 
 
-def _is_own(conflict: Conflict, part: tuple[Operation, ...]) -> bool:
-    """Return whether a conflict is with the same claim: it was made, and the answer was lost."""
-    there = {item.key: item.value for item in conflict.current}
-    return all(isinstance(each, Put) and there.get(each.key) == each.value for each in part)
+def _is_own_write(conflict: Conflict, part: tuple[Operation, ...]) -> bool:
+    """Return whether a conflict is with our own earlier write, whose response was lost."""
+    current = {item.key: item.value for item in conflict.current}
+    return all(
+        isinstance(operation, Put) and current.get(operation.key) == operation.value
+        for operation in part
+    )
 
 
 async def stage(
@@ -108,7 +110,8 @@ async def stage(
     """Store the writes of a change; return the record that makes them take effect."""
     for number, part in enumerate(cut(operations)):
         writes = tuple(
-            StagedWrite(each.key, each.value if isinstance(each, Put) else None) for each in part
+            StagedWrite(operation.key, operation.value if isinstance(operation, Put) else None)
+            for operation in part
         )
         put = Put(staged_key(change_id, number), encode(StagedRecord(writes)))
         await store.commit(Txn((), (put,), applies_once=True))
@@ -116,9 +119,9 @@ async def stage(
 
 
 async def settle(store: Store, project: str) -> StoreRevision | None:
-    """Carry out the remaining writes of a project's staged change; return the final revision.
+    """Apply the remaining writes of a project's staged change; return the final revision.
 
-    Several may call it at once. None: there is nothing to do, or another one has finished it.
+    Safe to call concurrently. None: there is nothing to do, or another caller finished it.
     """
     marker = await store.get(pending_key(project))
     if marker.item is None:
@@ -129,7 +132,8 @@ async def settle(store: Store, project: str) -> StoreRevision | None:
         is_there = Compare(item.key, CompareField.MOD_REVISION, item.mod_revision)
         writes = decode_as(item, StagedRecord).writes
         operations = tuple(
-            Delete(each.key) if each.value is None else Put(each.key, each.value) for each in writes
+            Delete(write.key) if write.value is None else Put(write.key, write.value)
+            for write in writes
         )
         await store.commit(Txn((fence, is_there), (*operations, Delete(item.key)), True))
     outcome = await store.commit(Txn((fence,), (Delete(fence.key),), applies_once=True))

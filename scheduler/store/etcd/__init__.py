@@ -1,4 +1,4 @@
-"""The store's real adapter: a thin asyncio client of etcd's published gRPC API (v3)."""
+"""The etcd implementation of `Store`: a thin asyncio client of etcd's v3 gRPC API."""
 
 from dray.scheduler.store.etcd.calls import EtcdLimits, Login
 from dray.scheduler.store.etcd.store import EtcdStore

@@ -1,9 +1,8 @@
-"""Calls etcd: chooses the server, limits the time, and decides what may be sent again.
+"""Sends requests to etcd, with timeouts, failover between servers and safe retries.
 
-All servers of a cluster are equal, so one is asked until it fails, then the next. Only this module
-decides whether a request may be sent again: a read always; a write only if it was provably not
-carried out. That is why a call first waits for its connection: a failure there proves that nothing
-was sent.
+One server is used until it fails, then the next. Only this module decides whether a request may be
+retried: a read or an idempotent write always, any other write only if it was provably not applied.
+So a call first waits for its connection: a failure there proves that nothing was sent.
 """
 
 from __future__ import annotations
@@ -52,19 +51,18 @@ Q = TypeVar("Q", bound=Message)
 A = TypeVar("A", bound=Message)
 T = TypeVar("T")
 
-# The largest answer is that to a conflict: 128 compared keys of at most 1.5 MiB each.
+# The largest response is to a conflict: 128 compared keys of at most 1.5 MiB each.
 ANSWER_BYTES_MAX: Final = 256 * 1_048_576
-# So long the first round of the servers waits for a connection, and each further one twice as long:
-# one without power must not hold up the next. Connections go on being made meanwhile.
-_CONNECT_FIRST_S: Final = 0.4
-_BYTES_PER_S: Final = 1_048_576  # at least; a write of many assignments is given time for its size
-# Servers without a leader refuse calls at once: the next try must not come much later than the new
-# leader.
-_PAUSE: Final = Backoff(first_s=0.05, max_s=0.25)
-# A server without a leader turns us away at once instead of letting us wait.
-_METADATA: Final = (("hasleader", "true"),)
+# Connect timeout in the first pass over the servers, doubled in each further pass, so that a dead
+# host does not delay the next one. Connecting continues in the background.
+_FIRST_CONNECT_TIMEOUT_S: Final = 0.4
+_BYTES_PER_S: Final = 1_048_576  # assumed minimum throughput, which extends a write's timeout
+# Servers without a leader reject calls at once, so the retry must follow an election closely.
+_RETRY_BACKOFF: Final = Backoff(first_s=0.05, max_s=0.25)
+# Makes a server without a leader reject the call at once instead of blocking.
+_REQUIRE_LEADER: Final = (("hasleader", "true"),)
 _READY: Final = grpc.ChannelConnectivity.READY
-_DEAD: Final = (
+_FAILED_STATES: Final = (
     grpc.ChannelConnectivity.TRANSIENT_FAILURE,
     grpc.ChannelConnectivity.SHUTDOWN,
 )
@@ -72,21 +70,21 @@ _DEAD: Final = (
 
 @dataclass(frozen=True, slots=True)
 class EtcdLimits:
-    """Limits in time for calls to etcd, seconds.
+    """The timeouts of calls to etcd, in seconds.
 
     Attributes:
-        call_s: One call of the port, over all servers and attempts.
-        attempt_s: One attempt that may be repeated at another server. Shorter finds a silent server
-            sooner; too short gives up on a busy one.
-        write_s: A write that is sent once. One that is on its way while etcd changes its leader
-            (1 to 2 s) is lost and never answered, so waiting longer is useless; a shorter limit
-            calls writes ambiguous that a slow disk is still working on.
-        again_s: The first attempts of a write that may be sent again: one on its way to a dead
-            leader is never answered, and etcd has a new leader after 1 to 2 s. It grows with the
-            size of the write, and doubles after each round of the servers, for slow disks.
+        call_s: One `Store` call, over all servers and attempts.
+        attempt_s: One attempt that can be retried on another server. A shorter one detects a hung
+            server sooner; too short gives up on a busy one.
+        write_s: A write that is not retried. One in flight during an etcd election (1 to 2 s) is
+            never answered, so waiting longer is useless; a shorter timeout reports writes as
+            ambiguous that a slow disk is still processing.
+        again_s: The first attempts of an idempotent write: one sent to a dead leader is never
+            answered, and etcd elects a new one in 1 to 2 s. It grows with the size of the write,
+            and doubles after each pass over the servers, for slow disks.
         away_s: One call while no server accepts connections. Each server is tried once.
         connect_s: Connecting to a server.
-        pause: The pause after each round in which every server has failed.
+        pause: The backoff after each pass in which every server has failed.
     """
 
     call_s: float = 7.0
@@ -95,7 +93,7 @@ class EtcdLimits:
     again_s: float = 0.5
     away_s: float = 2.0
     connect_s: float = 2.0
-    pause: Backoff = _PAUSE
+    pause: Backoff = _RETRY_BACKOFF
 
     def __post_init__(self) -> None:
         """Check that the limits fit into one another."""
@@ -113,7 +111,7 @@ class Method(Generic[Q, A]):
     Attributes:
         path: "/etcdserverpb.KV/Range" …; written by hand, since our messages are not in etcd's
             package.
-        answer: The class of its answers.
+        answer: The class of its responses.
     """
 
     path: str
@@ -138,23 +136,23 @@ _AUTHENTICATE: Final[Method[pb.AuthenticateRequest, pb.AuthenticateResponse]] = 
 
 
 class Effect(enum.Enum):
-    """The effect of a call on the store, which decides whether it may be repeated."""
+    """The effect of a call on the store, which decides whether it may be retried."""
 
     NONE = 1  # a read, or a call whose effect need not be known
-    SAME_TWICE = 2  # a write that does no more when it is repeated
-    ONCE = 3  # a write that is sent once
+    SAME_TWICE = 2  # an idempotent write
+    ONCE = 3  # a write that must not be applied twice
 
 
 class NotDone(Exception):
-    """An attempt failed; its request was provably not carried out."""
+    """An attempt failed; its request was provably not applied."""
 
 
 class Lost(Exception):
-    """An attempt failed; its request may have been carried out."""
+    """An attempt failed; its request may have been applied."""
 
 
 def failure_of(err: grpc.aio.AioRpcError, address: HostPort) -> NotDone | Lost | DrayError:
-    """Return the error that a failed attempt at a server is to be raised as."""
+    """Convert a gRPC failure to the exception that classifies it."""
     details = err.details() or ""
     match verdict(err.code(), details):
         case Verdict.NOT_DONE:
@@ -187,7 +185,7 @@ class Endpoint:
         try:
             async with asyncio.timeout(connect_s):
                 while state is not _READY:
-                    if state in _DEAD:
+                    if state in _FAILED_STATES:
                         raise NotDone(f"{self.address}: no connection")
                     await self._channel.wait_for_state_change(state)
                     state = self._channel.get_state(try_to_connect=True)
@@ -206,29 +204,29 @@ class Endpoint:
         """
         call = self._channel.unary_unary(
             method.path,
-            request_serializer=_serialized,
+            request_serializer=_serialize,
             response_deserializer=method.answer.FromString,
         )
         metadata = self._metadata(needs_leader=needs_leader)
-        answer: A = await call(request, timeout=timeout_s, metadata=metadata)
-        return answer
+        response: A = await call(request, timeout=timeout_s, metadata=metadata)
+        return response
 
     def stream(
         self, method: Method[Q, A], timeout_s: float | None = None
     ) -> grpc.aio.StreamStreamCall[Q, A]:
-        """Open a stream both ways, without a limit in time unless one is given."""
+        """Open a bidirectional stream, without a timeout unless one is given."""
         call: grpc.aio.StreamStreamMultiCallable[Q, A] = self._channel.stream_stream(
             method.path,
-            request_serializer=_serialized,
+            request_serializer=_serialize,
             response_deserializer=method.answer.FromString,
         )
         return call(timeout=timeout_s, metadata=self._metadata(needs_leader=True))
 
     def pieces(self, method: Method[Q, A], request: Q) -> grpc.aio.UnaryStreamCall[Q, A]:
-        """Make a call that is answered in many pieces, without a limit in time."""
+        """Make a server-streaming call, without a timeout."""
         call: grpc.aio.UnaryStreamMultiCallable[Q, A] = self._channel.unary_stream(
             method.path,
-            request_serializer=_serialized,
+            request_serializer=_serialize,
             response_deserializer=method.answer.FromString,
         )
         return call(request, metadata=self._metadata(needs_leader=True))
@@ -236,14 +234,14 @@ class Endpoint:
     def _metadata(self, *, needs_leader: bool) -> tuple[tuple[str, str], ...]:
         token = self._token()
         login = (("token", token),) if token else ()
-        return (*_METADATA, *login) if needs_leader else login
+        return (*_REQUIRE_LEADER, *login) if needs_leader else login
 
     async def close(self) -> None:
-        """End the connection and every call on it."""
+        """Close the connection, cancelling its calls."""
         await self._channel.close()
 
 
-def _serialized(message: Message) -> bytes:
+def _serialize(message: Message) -> bytes:
     return message.SerializeToString()
 
 
@@ -251,8 +249,8 @@ class Endpoints:
     """All servers of one etcd cluster.
 
     Attributes:
-        limits: How long to wait.
-        log: Gets a line for every failure that is being repaired.
+        limits: Timeouts.
+        log: Gets a line for every failure that is retried.
         all: One for each address.
     """
 
@@ -276,7 +274,7 @@ class Endpoints:
         self._tls = tls
         self._insecure = insecure
         self.all = tuple(map(self._endpoint, addresses))
-        self._former: list[Endpoint] = []  # with earlier certificates; watches may go on there
+        self._retired: list[Endpoint] = []  # with earlier certificates; watches may still use them
         self._rng = rng
         self._current = 0
 
@@ -291,21 +289,21 @@ class Endpoints:
         return Endpoint(address, channel, lambda: self._token)
 
     async def know(self, addresses: Sequence[HostPort]) -> None:
-        """Go on with these servers; what is under way at one that has gone fails as if it ended."""
+        """Replace the list of servers; calls in flight to a removed one fail."""
         assert addresses, "etcd needs at least one address"
-        known = {each.address: each for each in self.all}
+        known = {endpoint.address: endpoint for endpoint in self.all}
         current = self.current
-        self.all = tuple(known.get(each) or self._endpoint(each) for each in addresses)
+        self.all = tuple(known.get(address) or self._endpoint(address) for address in addresses)
         self._current = self.all.index(current) if current in self.all else 0
         for address, endpoint in known.items():
             if address not in addresses:
                 await endpoint.close()
 
     def show(self, tls: Tls) -> None:
-        """Make new connections with other certificates. What is under way goes on as it was."""
+        """Use new certificates for new connections; calls in flight are unaffected."""
         self._tls = tls
-        self._former += self.all
-        self.all = tuple(self._endpoint(each.address) for each in self.all)
+        self._retired += self.all
+        self.all = tuple(self._endpoint(endpoint.address) for endpoint in self.all)
 
     @property
     def is_closed(self) -> bool:
@@ -323,7 +321,7 @@ class Endpoints:
             self._current = (self._current + 1) % len(self.all)
 
     def pause_s(self, failures: int) -> float:
-        """Return the pause after so many failures in a row: 0 within a round of the servers."""
+        """Return the backoff after consecutive failures: 0 within a pass over the servers."""
         rounds, within = divmod(failures, len(self.all))
         if within or not rounds:
             return 0.0
@@ -341,13 +339,13 @@ class Endpoints:
         tries = itertools.count()
 
         async def attempt(endpoint: Endpoint, left_s: float) -> A:
-            most_s = self._attempt_s(effect, next(tries), request.ByteSize())
-            return await endpoint.unary(method, request, min(left_s, most_s))
+            timeout_s = self._attempt_timeout_s(effect, next(tries), request.ByteSize())
+            return await endpoint.unary(method, request, min(left_s, timeout_s))
 
         return await self.call(attempt, what=method.path, effect=effect)
 
-    def _attempt_s(self, effect: Effect, tried: int, size_bytes: int) -> float:
-        """Return the time limit of an attempt, given the number of earlier ones."""
+    def _attempt_timeout_s(self, effect: Effect, tried: int, size_bytes: int) -> float:
+        """Return the timeout of an attempt, given the number of earlier ones."""
         match effect:
             case Effect.NONE:
                 return self.limits.attempt_s
@@ -369,10 +367,11 @@ class Endpoints:
         Args:
             attempt: One attempt at a connected server, given the seconds that are left.
             what: Name of the call, for messages.
-            effect: Its effect on the store: decides whether it is repeated after a lost answer.
+            effect: Its effect on the store, which decides whether it is retried after a lost
+                response.
 
         Raises:
-            AmbiguousWrite: It is a write, and may have been carried out.
+            AmbiguousWrite: It is a write, and may have been applied.
             Unavailable: No server could be reached, or the store was closed. Nothing was changed.
                 Raised after `limits.away_s` when no server accepted a connection.
             DeadlineExceeded: A server was reached and did not answer a read.
@@ -380,7 +379,7 @@ class Endpoints:
         clock = asyncio.get_running_loop().time
         start_s = clock()
         deadline_s = start_s + self.limits.call_s
-        away_at_s = start_s + min(self.limits.away_s, self.limits.call_s)
+        unreachable_at_s = start_s + min(self.limits.away_s, self.limits.call_s)
         is_reached = False
         failures = 0
         is_lost = False
@@ -389,23 +388,23 @@ class Endpoints:
             try:
                 if self.is_closed:
                     raise NotDone("the store is closed")
-                connect_s = _CONNECT_FIRST_S * 2.0 ** (failures // len(self.all))
+                connect_s = _FIRST_CONNECT_TIMEOUT_S * 2.0 ** (failures // len(self.all))
                 left_s = deadline_s - clock()
                 await endpoint.connected(min(self.limits.connect_s, connect_s, left_s))
                 is_reached = True
-                return await self._attempted(attempt, endpoint, deadline_s - clock())
+                return await self._run_attempt(attempt, endpoint, deadline_s - clock())
             except (NotDone, Lost) as err:
                 self.failed(endpoint)
                 failures += 1
                 is_lost = is_lost or isinstance(err, Lost)
                 pause_s = self.pause_s(failures)
-                is_away = not is_reached and failures >= len(self.all)
-                is_last = clock() + pause_s >= (away_at_s if is_away else deadline_s)
+                is_unreachable = not is_reached and failures >= len(self.all)
+                is_last = clock() + pause_s >= (unreachable_at_s if is_unreachable else deadline_s)
                 if is_last or self.is_closed or (is_lost and effect is Effect.ONCE):
-                    raise _given_up(what, effect, failures, err, is_lost=is_lost) from err
+                    raise _final_error(what, effect, failures, err, is_lost=is_lost) from err
                 await self.pause(pause_s)
 
-    async def _attempted(
+    async def _run_attempt(
         self,
         attempt: Callable[[Endpoint, float], Awaitable[T]],
         endpoint: Endpoint,
@@ -415,7 +414,7 @@ class Endpoints:
             await self.log_in(endpoint, left_s)
             return await attempt(endpoint, left_s)
         except grpc.aio.AioRpcError as err:
-            if self._is_stale(err):
+            if self._is_token_expired(err):
                 self._token = ""
                 raise NotDone(f"{endpoint.address}: the log-in has expired") from err
             raise failure_of(err, endpoint.address) from err
@@ -426,7 +425,7 @@ class Endpoints:
             raise Lost(f"{endpoint.address}: the connection was closed") from err
 
     async def log_in(self, endpoint: Endpoint, left_s: float, *, afresh: bool = False) -> None:
-        """Get a token for the calls that follow, if there is a user and no token yet.
+        """Get an auth token for later calls, if there is a user and no token yet.
 
         Args:
             endpoint: A connected server; the token is good at all of them.
@@ -434,7 +433,7 @@ class Endpoints:
             afresh: Replace the token: it may have expired, and the next call would not tell.
 
         Raises:
-            PermissionDenied: etcd knows no such user, or another password.
+            PermissionDenied: The user name or password is wrong.
             grpc.aio.AioRpcError: The call failed otherwise.
         """
         if self._login is None or (self._token and not afresh):
@@ -442,7 +441,7 @@ class Endpoints:
         request = pb.AuthenticateRequest(name=self._login.user, password=self._login.password)
         self._token = ""  # with an expired token even this call fails
         try:
-            answer = await endpoint.unary(
+            response = await endpoint.unary(
                 _AUTHENTICATE, request, min(left_s, self.limits.attempt_s)
             )
         except grpc.aio.AioRpcError as err:
@@ -452,17 +451,17 @@ class Endpoints:
                     hint="check etcd_user and etcd_password",
                 ) from err
             raise
-        self._token = answer.token
+        self._token = response.token
 
-    def _is_stale(self, err: grpc.aio.AioRpcError) -> bool:
-        """Return whether a call was refused because of its token, and so not carried out."""
+    def _is_token_expired(self, err: grpc.aio.AioRpcError) -> bool:
+        """Return whether a call was refused because of its token, and so not applied."""
         is_old = "revision of auth store is old" in (err.details() or "")
         return self._login is not None and (is_old or err.code() is grpc.StatusCode.UNAUTHENTICATED)
 
     async def close(self) -> None:
-        """End every call and connection."""
+        """Close all connections, cancelling their calls."""
         self._closed.set()
-        for endpoint in (*self.all, *self._former):
+        for endpoint in (*self.all, *self._retired):
             await endpoint.close()
 
 
@@ -472,7 +471,7 @@ def is_task_cancelled() -> bool:
     return task is not None and task.cancelling() > 0
 
 
-def _given_up(
+def _final_error(
     what: str, effect: Effect, failures: int, last: Exception, *, is_lost: bool
 ) -> DrayError:
     """Return the error of a call whose attempts have all failed."""

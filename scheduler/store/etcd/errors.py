@@ -1,8 +1,8 @@
-"""Classifies failed calls to etcd: not carried out, lost, or refused.
+"""Classifies failed etcd calls: not applied, outcome unknown, or rejected.
 
 etcd sends its own errors as gRPC statuses whose text is part of its API. The text is read where the
-code alone does not tell whether a request was carried out; an unknown text counts as the less
-certain case.
+code alone does not tell whether a request was applied; an unknown text counts as the less certain
+case.
 """
 
 from __future__ import annotations
@@ -29,20 +29,20 @@ __all__ = ["UNHEALTHY", "Verdict", "refusal", "verdict"]
 class Verdict(enum.Enum):
     """What is known about a request whose call failed."""
 
-    NOT_DONE = 1  # it never left, or was turned away unread: it may be sent again, anywhere
-    LOST = 2  # the connection or the time ran out: it may have been carried out
-    REFUSED = 3  # the server has answered: trying again changes nothing
+    NOT_DONE = 1  # never sent, or rejected unprocessed: safe to retry on any server
+    LOST = 2  # connection lost or timed out: it may have been applied
+    REFUSED = 3  # rejected by the server: a retry changes nothing
 
 
 UNHEALTHY: Final = "etcdserver: unhealthy cluster"
-"""Servers are not connected, or only for less than 5 s, and a change of members needs them."""
+"""etcd's error for a membership change while servers have not been connected for 5 s."""
 
-_NOT_DONE_TEXTS: Final = (
+_NOT_APPLIED_MESSAGES: Final = (
     "failed to connect to all addresses",  # gRPC: no connection to send it on
-    "etcdserver: no leader",  # turned away at the door (metadata "hasleader")
+    "etcdserver: no leader",  # rejected up front (metadata "hasleader")
     "raft proposal dropped",  # no leader at the moment of proposing
-    "etcdserver: too many requests",  # turned away at the door
-    UNHEALTHY,  # turned away: no change of members now
+    "etcdserver: too many requests",  # rejected up front
+    UNHEALTHY,  # membership change rejected up front
 )
 _LOST_CODES: Final = frozenset(
     {
@@ -63,7 +63,7 @@ _NO_SPACE_HINT: Final = (
 
 def verdict(code: grpc.StatusCode, details: str) -> Verdict:
     """Return what is known about the request of a failed call."""
-    if any(text in details for text in _NOT_DONE_TEXTS):
+    if any(text in details for text in _NOT_APPLIED_MESSAGES):
         return Verdict.NOT_DONE
     return Verdict.LOST if code in _LOST_CODES else Verdict.REFUSED
 

@@ -1,7 +1,7 @@
-"""Tells a scheduler's clients of etcd which servers there are, where dray runs etcd itself.
+"""Keeps a scheduler's etcd clients in sync with the member list of managed etcd.
 
-Managers come and go, and nobody edits the settings of the others. Where etcd is the operator's own,
-its URLs are what the settings say.
+Managers join and leave without anyone editing the settings of the others. External etcd always uses
+the URLs from the settings.
 """
 
 from __future__ import annotations
@@ -20,63 +20,63 @@ from dray.tls import Tls
 
 __all__ = ["addresses_of", "all_answer", "current_status", "follow_members"]
 
-_EVERY_S: Final = 5.0
-_LISTED_WITHIN_S: Final = 2.0  # a leader that has lost its majority learns it a moment later
+_POLL_INTERVAL_S: Final = 5.0
+_LIST_TIMEOUT_S: Final = 2.0  # a leader notices the loss of quorum only after a moment
 
 
 def addresses_of(members: Iterable[EtcdMember], first: HostPort) -> tuple[HostPort, ...]:
-    """Return where servers answer that have a vote, this machine's before the others.
+    """Return the client addresses of voting members, this host's first.
 
-    A learner answers nothing, and a server that has never started has no address yet.
+    A learner serves no requests, and a member that has never started has no address yet.
     """
-    found = sorted(
+    addresses = sorted(
         (
-            parse_service_url(each.client_urls[0]).address
-            for each in members
-            if each.client_urls and not each.is_learner
+            parse_service_url(member.client_urls[0]).address
+            for member in members
+            if member.client_urls and not member.is_learner
         ),
         key=lambda address: (address != first, str(address)),
     )
-    return tuple(found)
+    return tuple(addresses)
 
 
 async def all_answer(store: EtcdStore, tls: Tls | None) -> bool:
-    """Return whether all servers answer, so that one of them may start again.
+    """Return whether all members are healthy, so that one of them may restart.
 
     Raises:
-        DrayError: Those of the store.
+        DrayError: A store call failed.
     """
     members = EtcdMembers(store.addresses, tls)
     try:
-        found = await members.list()
+        listed = await members.list()
     finally:
         await members.close()
     known = store.addresses  # a client that has just started may know one only
-    if len(found) != len(known) or {*addresses_of(found, known[0])} != {*known}:
+    if len(listed) != len(known) or {*addresses_of(listed, known[0])} != {*known}:
         return False
-    return all(each.healthy for each in (await store.status()).members)
+    return all(member.healthy for member in (await store.status()).members)
 
 
 async def current_status(store: EtcdStore, first: HostPort) -> StoreStatus:
-    """Return the status of the servers that there are now, also of one that has just joined.
+    """Return the status of the current members, including one that has just joined.
 
-    While etcd has no leader nobody can list them: then it is that of the servers last known.
+    Members cannot be listed while etcd has no leader; the last known ones are used then.
 
     Args:
-        store: The client; it goes on with those servers.
-        first: This machine's server.
+        store: The client; its address list is updated.
+        first: This host's server.
     """
     status = await store.status()
-    if not any(each.is_leader for each in status.members):
+    if not any(member.is_leader for member in status.members):
         return status
     try:
-        async with asyncio.timeout(_LISTED_WITHIN_S):
-            found = addresses_of(await store.members(), first)
+        async with asyncio.timeout(_LIST_TIMEOUT_S):
+            addresses = addresses_of(await store.members(), first)
     except (DrayError, TimeoutError):
         return status
-    if not found or [*map(str, found)] == [each.address for each in status.members]:
+    if not addresses or [*map(str, addresses)] == [member.address for member in status.members]:
         return status
-    await asyncio.shield(store.know(found))  # or connections to removed servers may stay open
+    await asyncio.shield(store.know(addresses))  # or connections to removed servers may stay open
     return await store.status()
 
 
@@ -86,10 +86,10 @@ async def follow_members(
     stores: Callable[[], Iterable[EtcdStore]],
     clock: Clock,
 ) -> None:
-    """Keep clients up to date until cancelled.
+    """Poll the member list and update the clients, until cancelled.
 
     Args:
-        first: This machine's server, which is asked as long as it answers.
+        first: This host's server, which is preferred while it responds.
         tls: Returns the certificate for etcd.
         stores: Returns the clients.
         clock: The time.
@@ -99,20 +99,23 @@ async def follow_members(
     made_for: object = None
     try:
         while True:
-            shown = tls()
-            if members is None or made_for != (known, shown):  # a new connection costs a handshake
+            current_tls = tls()
+            if members is None or made_for != (
+                known,
+                current_tls,
+            ):  # a new connection costs a handshake
                 if members is not None:
                     await members.close()
-                members, made_for = EtcdMembers(known, shown), (known, shown)
+                members, made_for = EtcdMembers(known, current_tls), (known, current_tls)
             try:
-                found = addresses_of(await members.list(), first)
-            except DrayError:  # the majority is away: it is asked again
-                found = ()
-            known = found or known
+                addresses = addresses_of(await members.list(), first)
+            except DrayError:  # no quorum: retried at the next poll
+                addresses = ()
+            known = addresses or known
             for store in tuple(stores()):
-                if found and store.addresses != found:
-                    await asyncio.shield(store.know(found))
-            await clock.sleep(_EVERY_S)
+                if addresses and store.addresses != addresses:
+                    await asyncio.shield(store.know(addresses))
+            await clock.sleep(_POLL_INTERVAL_S)
     finally:
         if members is not None:
             await members.close()

@@ -1,7 +1,7 @@
-"""Changes who the servers of an etcd cluster are, one server at a time.
+"""Adds, promotes, updates and removes the members of an etcd cluster, one at a time.
 
-A new server is a learner first: it has no vote, so one that never starts costs no majority. etcd
-itself refuses changes after which there would be none.
+A new member joins as a learner. It has no vote, so one that never starts cannot cost the quorum.
+etcd itself rejects changes that would lose the quorum.
 """
 
 from __future__ import annotations
@@ -54,20 +54,20 @@ LIMITS: Final = EtcdLimits(
 )
 LOOK_AGAIN_S: Final = 0.5
 
-# What etcd says; its texts are a part of its API.
+# etcd's error messages, which are part of its API.
 _URL_TAKEN: Final = "Peer URLs already exists"
 _TOO_MANY_LEARNERS: Final = "too many learner members"
 _TOO_FEW_STARTED: Final = "not enough started members"
 _IS_BEHIND: Final = "in sync with leader"
 
-_BRING_BACK: Final = (
+_OFFLINE_MEMBERS_HINT: Final = (
     "some members are offline: start them first, or remove those that no longer exist"
 )
 
 
 @dataclass(frozen=True, slots=True)
 class EtcdMember:
-    """A server of the cluster, as etcd has it.
+    """A member of the etcd cluster.
 
     Attributes:
         member_id: etcd's id; one that was removed never comes back.
@@ -93,20 +93,20 @@ def cluster_text(members: Sequence[EtcdMember], peer_url: str, name: str) -> str
         name: Its name.
     """
     return ",".join(
-        f"{name if peer_url in member.peer_urls else _shown(member)}={url}"
+        f"{name if peer_url in member.peer_urls else _display_name(member)}={url}"
         for member in members
         for url in member.peer_urls
     )
 
 
 async def list_members(endpoints: Endpoints) -> tuple[EtcdMember, ...]:
-    """Return all members, over connections that somebody else keeps."""
+    """Return all members, using existing connections."""
     request = pb.MemberListRequest(linearizable=True)
     return _members((await endpoints.unary(_LIST, request, Effect.NONE)).members)
 
 
 class EtcdMembers:
-    """The list of servers of one etcd cluster."""
+    """A client of one etcd cluster's membership API."""
 
     def __init__(
         self, addresses: Sequence[HostPort], tls: Tls | None, *, limits: EtcdLimits = LIMITS
@@ -114,9 +114,9 @@ class EtcdMembers:
         """Make a client; nothing is sent before the first call. Needs a running event loop.
 
         Args:
-            addresses: Of servers that run; one will do.
-            tls: Certificates, or None for plain text on this machine.
-            limits: How long to wait.
+            addresses: Addresses of running servers; one is enough.
+            tls: Certificates, or None for plain text on this host.
+            limits: Timeouts.
         """
         self._endpoints = Endpoints(
             addresses,
@@ -128,7 +128,7 @@ class EtcdMembers:
         )
 
     async def close(self) -> None:
-        """End every connection."""
+        """Close all connections."""
         await self._endpoints.close()
 
     async def list(self) -> tuple[EtcdMember, ...]:
@@ -141,18 +141,20 @@ class EtcdMembers:
         Args:
             name: Its name.
             peer_url: Where the others will find it.
-            has_data: It has etcd's data of this cluster. One that has lost them comes as a new
-                member: etcd forbids that a member forgets what it has voted for.
+            has_data: It has this cluster's etcd data. One that has lost it rejoins as a new member,
+                because Raft forbids a member to forget its votes.
             wait_s: How long to wait for another server that is joining.
 
         Raises:
             AlreadyExists: Another server has the name.
-            FailedPrecondition: Servers are away, another one is still joining, or the data are not
-                of this cluster.
+            FailedPrecondition: Members are down, another one is still joining, or the data belongs
+                to another cluster.
         """
         members = await self.list()
         known = _at(members, peer_url)
-        other = next((each for each in members if each.name == name and each is not known), None)
+        other = next(
+            (member for member in members if member.name == name and member is not known), None
+        )
         if other is not None:
             raise AlreadyExists(
                 f"etcd has another server named {name}, at {', '.join(other.peer_urls)}",
@@ -175,29 +177,33 @@ class EtcdMembers:
 
         async def add() -> tuple[EtcdMember, ...]:
             try:
-                answer = await self._endpoints.unary(_ADD, request, Effect.SAME_TWICE)
+                response = await self._endpoints.unary(_ADD, request, Effect.SAME_TWICE)
             except FailedPrecondition as error:
-                if _URL_TAKEN in error.message:  # the answer to an earlier attempt was lost
+                if _URL_TAKEN in error.message:  # the response to an earlier attempt was lost
                     return await self.list()
                 raise
-            return _members(answer.members)
+            return _members(response.members)
 
         try:
-            return await _until(add, _TOO_MANY_LEARNERS, wait_s)
+            return await _retry_while(add, _TOO_MANY_LEARNERS, wait_s)
         except Unavailable as error:
-            raise _away(error, "a member can only join while all others are running") from error
+            raise _members_down_error(
+                error, "a member can only join while all others are running"
+            ) from error
         except DeadlineExceeded as error:
-            learners = ", ".join(_shown(each) for each in await self.list() if each.is_learner)
+            learners = ", ".join(
+                _display_name(member) for member in await self.list() if member.is_learner
+            )
             raise FailedPrecondition(
                 f"another member is joining etcd and has not started: {learners}",
                 hint="only one can join at a time: start that one, or remove it",
             ) from error
 
     async def promote(self, peer_url: str, *, wait_s: float) -> None:
-        """Give a server its vote, as soon as it has caught up. One that has it keeps it.
+        """Promote a learner to a voting member once it has caught up. Idempotent.
 
         Raises:
-            NotFound: It is no member.
+            NotFound: It is not a member.
             DeadlineExceeded: It has not caught up in time.
         """
 
@@ -210,7 +216,7 @@ class EtcdMembers:
                 await self._endpoints.unary(_PROMOTE, request, Effect.SAME_TWICE)
 
         try:
-            await _until(promote, _IS_BEHIND, wait_s)
+            await _retry_while(promote, _IS_BEHIND, wait_s)
         except DeadlineExceeded as error:
             raise DeadlineExceeded(
                 f"the etcd at {peer_url} has not caught up with the others within {wait_s:.0f} s",
@@ -218,17 +224,17 @@ class EtcdMembers:
             ) from error
 
     async def remove(self, name: str, peer_url: str = "") -> bool:
-        """Remove a server for good; return whether there was one.
+        """Remove a server permanently; return whether there was one.
 
         Args:
             name: Its name.
             peer_url: Where it is; finds also one that has never started and so has no name.
 
         Raises:
-            FailedPrecondition: Too few servers would be left to decide anything.
+            FailedPrecondition: The cluster would lose its quorum.
         """
         members = await self.list()
-        named = next((each for each in members if name and each.name == name), None)
+        named = next((candidate for candidate in members if name and candidate.name == name), None)
         member = named or _at(members, peer_url)
         if member is None:
             return False
@@ -239,25 +245,27 @@ class EtcdMembers:
 
     async def _remove(self, member: EtcdMember) -> None:
         request = pb.MemberRemoveRequest(id=member.member_id)
-        refused = f"without {_shown(member)}, etcd would lose its majority"
+        refused = f"without {_display_name(member)}, etcd would lose its majority"
         try:
             await self._endpoints.unary(_REMOVE, request, Effect.SAME_TWICE)
-        except NotFound:  # the answer to an earlier attempt was lost
+        except NotFound:  # the response to an earlier attempt was lost
             return
         except Unavailable as error:
-            raise _away(error, refused) from error
+            raise _members_down_error(error, refused) from error
         except FailedPrecondition as error:
             if _TOO_FEW_STARTED in error.message:
-                raise FailedPrecondition(refused, hint=_BRING_BACK) from error
+                raise FailedPrecondition(refused, hint=_OFFLINE_MEMBERS_HINT) from error
             raise
 
     async def move(self, name: str, peer_url: str) -> bool:
-        """Tell the other servers where one is from now on; return whether that is news.
+        """Update a member's peer URL; return whether it changed.
 
         Raises:
             NotFound: There is none of that name.
         """
-        member = next((each for each in await self.list() if each.name == name), None)
+        member = next(
+            (candidate for candidate in await self.list() if candidate.name == name), None
+        )
         if member is None:
             raise NotFound(f"etcd has no server named {name}", hint="let it join")
         if member.peer_urls == (peer_url,):
@@ -267,11 +275,13 @@ class EtcdMembers:
         return True
 
 
-async def _until(attempt: Callable[[], Awaitable[_T]], passing: str, wait_s: float) -> _T:
-    """Repeat an attempt while etcd refuses it for a reason that passes.
+async def _retry_while(
+    attempt: Callable[[], Awaitable[_T]], transient_error: str, wait_s: float
+) -> _T:
+    """Retry while etcd rejects an attempt with a given transient error.
 
     Raises:
-        DeadlineExceeded: It has not passed in time.
+        DeadlineExceeded: The error persisted for `wait_s`.
     """
     clock = asyncio.get_running_loop().time
     deadline_s = clock() + wait_s
@@ -279,25 +289,25 @@ async def _until(attempt: Callable[[], Awaitable[_T]], passing: str, wait_s: flo
         try:
             return await attempt()
         except FailedPrecondition as error:
-            if passing not in error.message:
+            if transient_error not in error.message:
                 raise
             if clock() >= deadline_s:
                 raise DeadlineExceeded(error.message) from error
         await asyncio.sleep(LOOK_AGAIN_S)
 
 
-def _away(error: Unavailable, refused: str) -> DrayError:
-    """Return the error for a change that etcd refuses while servers are away."""
+def _members_down_error(error: Unavailable, refused: str) -> DrayError:
+    """Return the error for a change that etcd rejects while members are down."""
     if UNHEALTHY not in error.message:
         return error
-    return FailedPrecondition(refused, hint=_BRING_BACK)
+    return FailedPrecondition(refused, hint=_OFFLINE_MEMBERS_HINT)
 
 
 def _at(members: Sequence[EtcdMember], peer_url: str) -> EtcdMember | None:
     return next((member for member in members if peer_url in member.peer_urls), None)
 
 
-def _shown(member: EtcdMember) -> str:
+def _display_name(member: EtcdMember) -> str:
     """Return the name of a member; one that never started has none."""
     return member.name or f"member-{member.member_id:x}"
 
@@ -305,7 +315,11 @@ def _shown(member: EtcdMember) -> str:
 def _members(members: Sequence[pb.Member]) -> tuple[EtcdMember, ...]:
     return tuple(
         EtcdMember(
-            each.id, each.name, tuple(each.peer_urls), each.is_learner, tuple(each.client_urls)
+            member.id,
+            member.name,
+            tuple(member.peer_urls),
+            member.is_learner,
+            tuple(member.client_urls),
         )
-        for each in members
+        for member in members
     )

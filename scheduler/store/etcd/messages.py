@@ -1,7 +1,7 @@
-"""Converts the values of the store's port into etcd's messages, and back.
+"""Converts the values of the `Store` interface to etcd's protobuf messages, and back.
 
-Keys are text in the port and bytes in etcd. A foreign key that is not UTF-8 is escaped: none of
-ours is one, and it must not end a watch.
+Keys are strings in `Store` and bytes in etcd. Another program's key that is not UTF-8 is escaped,
+so that it cannot break a watch.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def range_of_prefix(prefix: str) -> tuple[bytes, bytes]:
 
 
 def item_of(kv: pb.KeyValue) -> Item:
-    """Return a key and its value as the port has it."""
+    """Convert an etcd key-value pair to an `Item`."""
     return Item(
         kv.key.decode(errors="backslashreplace"),
         kv.value,
@@ -125,14 +125,17 @@ def watch_request(prefix: str, start_revision: int) -> pb.WatchRequest:
 
 def member_of(address: str, status: pb.StatusResponse) -> StoreMember:
     """Return the status of one server, from its own answer."""
-    me = status.header.member_id
+    member_id = status.header.member_id
     alarms = {
-        kind for text in status.errors for member, kind in _ALARM.findall(text) if int(member) == me
+        kind
+        for text in status.errors
+        for member, kind in _ALARM.findall(text)
+        if int(member) == member_id
     }
     return StoreMember(
         address=address,
         healthy=True,
-        is_leader=status.leader == me,
+        is_leader=status.leader == member_id,
         version=status.version,
         size_bytes=status.db_size_bytes,
         size_in_use_bytes=status.db_size_in_use_bytes,

@@ -1,4 +1,4 @@
-"""Saves everything that an etcd cluster holds, as one server has it."""
+"""Streams a snapshot of the etcd database from one server, and verifies its checksum."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ _RANGE: Final[Method[pb.RangeRequest, pb.RangeResponse]] = Method(
 _SNAPSHOT: Final[Method[pb.SnapshotRequest, pb.SnapshotResponse]] = Method(
     "/etcdserverpb.Maintenance/Snapshot", pb.SnapshotResponse
 )
-_WRITE_BYTES: Final = 1_048_576  # at once: etcd sends pieces of 32 kB
-_DIGEST_BYTES: Final = 32  # SHA-256 of the database, behind it
+_WRITE_BYTES: Final = 1_048_576  # per write; etcd sends chunks of 32 kB
+_DIGEST_BYTES: Final = 32  # SHA-256 that follows the database
 
 
 async def save_snapshot(
@@ -36,12 +36,12 @@ async def save_snapshot(
 
     Args:
         addresses: Of the servers.
-        tls: Certificates, or None for plain text on this machine.
-        write: Takes the parts in their order, in a thread.
+        tls: Certificates, or None for plain text on this host.
+        write: Called with each chunk in order, in a thread.
 
     Raises:
         Unavailable: No server answers, or the connection broke.
-        PeerMisbehaved: What arrived is not what was sent.
+        PeerMisbehaved: The checksum does not match.
     """
     endpoints = Endpoints(
         addresses,
@@ -52,8 +52,8 @@ async def save_snapshot(
         log=get_logger("store"),
     )
     try:
-        endpoint = await endpoints.call(_up_to_date, what=_SNAPSHOT.path, effect=Effect.NONE)
-        await _copy(endpoint, write)
+        endpoint = await endpoints.call(_await_up_to_date, what=_SNAPSHOT.path, effect=Effect.NONE)
+        await _stream_snapshot(endpoint, write)
     except grpc.aio.AioRpcError as error:
         raise Unavailable(
             f"etcd's data did not arrive completely: {error.details()}", hint="try again"
@@ -62,27 +62,27 @@ async def save_snapshot(
         await endpoints.close()
 
 
-async def _up_to_date(endpoint: Endpoint, left_s: float) -> Endpoint:
-    """Return a server once it has everything that was written until now."""
+async def _await_up_to_date(endpoint: Endpoint, left_s: float) -> Endpoint:
+    """Return a server after a linearizable read, so that it has all earlier writes."""
     await endpoint.unary(_RANGE, pb.RangeRequest(key=b"\0", count_only=True), left_s)
     return endpoint
 
 
-async def _copy(endpoint: Endpoint, write: Callable[[bytes], None]) -> None:
+async def _stream_snapshot(endpoint: Endpoint, write: Callable[[bytes], None]) -> None:
     digest = hashlib.sha256()
 
     def take(part: bytes) -> None:
         digest.update(part)
         write(part)
 
-    held = bytearray()
+    buffer = bytearray()
     async for piece in endpoint.pieces(_SNAPSHOT, pb.SnapshotRequest()):
-        held += piece.blob
-        if len(held) >= _WRITE_BYTES + _DIGEST_BYTES:
-            await asyncio.to_thread(take, bytes(held[:-_DIGEST_BYTES]))
-            del held[:-_DIGEST_BYTES]
-    await asyncio.to_thread(take, bytes(held[:-_DIGEST_BYTES]))
-    sent = bytes(held[-_DIGEST_BYTES:])
+        buffer += piece.blob
+        if len(buffer) >= _WRITE_BYTES + _DIGEST_BYTES:
+            await asyncio.to_thread(take, bytes(buffer[:-_DIGEST_BYTES]))
+            del buffer[:-_DIGEST_BYTES]
+    await asyncio.to_thread(take, bytes(buffer[:-_DIGEST_BYTES]))
+    sent = bytes(buffer[-_DIGEST_BYTES:])
     if sent != digest.digest():
         raise PeerMisbehaved("etcd's data was damaged on the way", hint="try again")
     await asyncio.to_thread(write, sent)

@@ -1,4 +1,4 @@
-"""The `Store` on an etcd cluster.
+"""Implements the `Store` interface on an etcd cluster.
 
 One `EtcdStore` is one client: it knows every server of the cluster and holds one connection to each
 that it has used.
@@ -102,10 +102,10 @@ class EtcdStore:
         Args:
             addresses: Of every server; the first is preferred until it fails.
             tls: Certificates, or None for plain text.
-            insecure: Allow plain text beyond this machine.
-            rng: Spreads pauses between retries.
-            limits: How long to wait.
-            log: Gets a line for every failure that is being repaired.
+            insecure: Allow plain text beyond this host.
+            rng: Draws the jitter of retries.
+            limits: Timeouts.
+            log: Gets a line for every failure that is retried.
             login: A user of etcd; None: etcd needs none, or the certificate names the user.
         """
         self._endpoints = Endpoints(
@@ -122,9 +122,11 @@ class EtcdStore:
 
     async def get(self, key: str) -> Reading:
         """Return one key as it is now (linearizable)."""
-        answer = await self._endpoints.unary(_RANGE, pb.RangeRequest(key=key.encode()), Effect.NONE)
-        item = item_of(answer.kvs[0]) if answer.kvs else None
-        return Reading(item, StoreRevision(answer.header.revision))
+        response = await self._endpoints.unary(
+            _RANGE, pb.RangeRequest(key=key.encode()), Effect.NONE
+        )
+        item = item_of(response.kvs[0]) if response.kvs else None
+        return Reading(item, StoreRevision(response.header.revision))
 
     async def list(self, prefix: str) -> Listing:
         """Return all keys that start with `prefix`, read in pages at one revision."""
@@ -137,19 +139,19 @@ class EtcdStore:
                 key=key, range_end=range_end, limit=page_keys, revision=revision
             )
             try:
-                answer = await self._endpoints.unary(_RANGE, request, Effect.NONE)
+                response = await self._endpoints.unary(_RANGE, request, Effect.NONE)
             except ResourceExhausted:
                 if page_keys == 1:
                     raise
                 page_keys = max(1, page_keys // 16)
                 continue
-            revision = revision or answer.header.revision
-            items += [item_of(kv) for kv in answer.kvs]
-            if not answer.more:
+            revision = revision or response.header.revision
+            items += [item_of(kv) for kv in response.kvs]
+            if not response.more:
                 return Listing(tuple(items), StoreRevision(revision))
-            assert answer.kvs, "etcd says there is more, and gives nothing"
-            key = answer.kvs[-1].key + b"\0"
-            key_bytes = answer.ByteSize() / len(answer.kvs)
+            assert response.kvs, "etcd says there is more, and gives nothing"
+            key = response.kvs[-1].key + b"\0"
+            key_bytes = response.ByteSize() / len(response.kvs)
             page_keys = max(1, min(_PAGE_KEYS_MAX, int(_PAGE_BYTES / key_bytes)))
 
     async def commit(self, txn: Txn) -> Committed | Conflict:
@@ -159,8 +161,8 @@ class EtcdStore:
         revision = StoreRevision(answer.header.revision)
         if answer.succeeded:
             return Committed(revision)
-        found = [kv for response in answer.responses for kv in response.response_range.kvs]
-        return Conflict(revision, tuple(item_of(kv) for kv in found))
+        pairs = [kv for response in answer.responses for kv in response.response_range.kvs]
+        return Conflict(revision, tuple(item_of(kv) for kv in pairs))
 
     @asynccontextmanager
     async def watch(self, prefix: str, *, after: StoreRevision) -> AsyncIterator[EtcdWatch]:
@@ -177,18 +179,18 @@ class EtcdStore:
     async def _revision(self, prefix: str) -> StoreRevision:
         """Return the newest revision, by a read that the user is allowed to make."""
         request = pb.RangeRequest(key=prefix.encode(), count_only=True)
-        answer = await self._endpoints.unary(_RANGE, request, Effect.NONE)
-        return StoreRevision(answer.header.revision)
+        response = await self._endpoints.unary(_RANGE, request, Effect.NONE)
+        return StoreRevision(response.header.revision)
 
     async def grant_lease(self, ttl_s: int) -> LeaseId:
-        """Make a lease that ends not before `ttl_s` seconds after its last renewal."""
+        """Grant a lease that expires at least `ttl_s` seconds after its last renewal."""
         assert ttl_s >= 1, f"a lease of {ttl_s} s"
         request = pb.LeaseGrantRequest(ttl_s=ttl_s)
-        # A surplus lease, of which the answer was lost, expires.
-        answer = await self._endpoints.unary(_GRANT, request, Effect.SAME_TWICE)
-        if answer.error:
-            raise PeerMisbehaved(f"etcd granted no lease: {answer.error}")
-        return LeaseId(answer.id)
+        # An extra lease, whose response was lost, simply expires.
+        response = await self._endpoints.unary(_GRANT, request, Effect.SAME_TWICE)
+        if response.error:
+            raise PeerMisbehaved(f"etcd granted no lease: {response.error}")
+        return LeaseId(response.id)
 
     async def renew_lease(self, lease: LeaseId) -> float:
         """Renew a lease and return its time to live in seconds."""
@@ -198,29 +200,29 @@ class EtcdStore:
             call = endpoint.stream(_KEEP_ALIVE, timeout_s)
             try:
                 await call.write(pb.LeaseKeepAliveRequest(id=lease))
-                answer = await call.read()
+                response = await call.read()
             except asyncio.InvalidStateError as err:
                 raise Lost(f"{endpoint.address}: the stream ended") from err
             finally:
                 call.cancel()
-            if isinstance(answer, pb.LeaseKeepAliveResponse):
-                return answer
+            if isinstance(response, pb.LeaseKeepAliveResponse):
+                return response
             raise Lost(f"{endpoint.address}: the stream ended without an answer")
 
-        answer = await self._endpoints.call(attempt, what=_KEEP_ALIVE.path, effect=Effect.NONE)
-        if answer.ttl_s <= 0:
+        response = await self._endpoints.call(attempt, what=_KEEP_ALIVE.path, effect=Effect.NONE)
+        if response.ttl_s <= 0:
             raise LeaseLost(f"lease {lease:x} has ended")
-        return float(answer.ttl_s)
+        return float(response.ttl_s)
 
     async def revoke_lease(self, lease: LeaseId) -> None:
-        """End a lease now and delete its keys. One that does not exist is not an error."""
+        """Revoke a lease and delete its keys. One that does not exist is not an error."""
         try:
             await self._endpoints.unary(_REVOKE, pb.LeaseRevokeRequest(id=lease), Effect.SAME_TWICE)
         except LeaseLost:
             return
 
     async def compact(self, revision: StoreRevision) -> None:
-        """Forget history up to `revision`; current values stay."""
+        """Discard history up to `revision`; current values stay."""
         try:
             await self._endpoints.unary(
                 _COMPACT, pb.CompactionRequest(revision=revision), Effect.SAME_TWICE
@@ -231,24 +233,26 @@ class EtcdStore:
 
     async def status(self) -> StoreStatus:
         """Return the status of every server; one that does not answer is reported, not raised."""
-        answers = await asyncio.gather(*(self._member(each) for each in self._endpoints.all))
+        answers = await asyncio.gather(
+            *(self._member_status(endpoint) for endpoint in self._endpoints.all)
+        )
         return StoreStatus(
             members=tuple(member for member, _ in answers),
             revision=max(revision for _, revision in answers),
         )
 
-    async def _member(self, endpoint: Endpoint) -> tuple[StoreMember, StoreRevision]:
+    async def _member_status(self, endpoint: Endpoint) -> tuple[StoreMember, StoreRevision]:
         limits = self._endpoints.limits
         try:
             await endpoint.connected(limits.connect_s)
-            answer = await endpoint.unary(
+            response = await endpoint.unary(
                 _STATUS, pb.StatusRequest(), limits.attempt_s, needs_leader=False
             )
         except NotDone as err:
-            return _silent(endpoint, str(err))
+            return _unhealthy_member(endpoint, str(err))
         except grpc.aio.AioRpcError as err:
-            return _silent(endpoint, str(failure_of(err, endpoint.address)))
-        return member_of(str(endpoint.address), answer), StoreRevision(answer.header.revision)
+            return _unhealthy_member(endpoint, str(failure_of(err, endpoint.address)))
+        return member_of(str(endpoint.address), response), StoreRevision(response.header.revision)
 
     async def members(self) -> tuple[EtcdMember, ...]:
         """Return the servers that etcd has now, also those that this client does not know."""
@@ -256,15 +260,15 @@ class EtcdStore:
 
     @property
     def addresses(self) -> tuple[HostPort, ...]:
-        """Of the servers that this client knows."""
-        return tuple(each.address for each in self._endpoints.all)
+        """The addresses of the servers that this client knows."""
+        return tuple(endpoint.address for endpoint in self._endpoints.all)
 
     async def know(self, addresses: Sequence[HostPort]) -> None:
-        """Go on with other servers of the same cluster; may be called from any thread's loop."""
+        """Replace the list of servers; may be called from any thread's loop."""
         await self._on_own_loop(self._endpoints.know(addresses))
 
     async def show(self, tls: Tls) -> None:
-        """Show other certificates on new connections; may be called from any thread's loop."""
+        """Use new certificates for new connections; may be called from any thread's loop."""
 
         async def show() -> None:
             self._endpoints.show(tls)
@@ -272,7 +276,7 @@ class EtcdStore:
         await self._on_own_loop(show())
 
     async def _on_own_loop(self, change: Coroutine[None, None, None]) -> None:
-        """Await a change of the connections: they are of the loop that opens them."""
+        """Run a change of the connections on the event loop that owns them."""
         if asyncio.get_running_loop() is self._loop:
             await change
             return
@@ -284,11 +288,11 @@ class EtcdStore:
             await asyncio.wrap_future(done)
 
     async def close(self) -> None:
-        """End all watches and connections. Calling it twice is harmless."""
+        """Close all watches and connections. Idempotent."""
         await self._endpoints.close()
         for watch in tuple(self._watches):
             watch.end()
 
 
-def _silent(endpoint: Endpoint, problem: str) -> tuple[StoreMember, StoreRevision]:
+def _unhealthy_member(endpoint: Endpoint, problem: str) -> tuple[StoreMember, StoreRevision]:
     return StoreMember(str(endpoint.address), healthy=False, problem=problem), StoreRevision(0)

@@ -1,20 +1,19 @@
-"""A watch of etcd that outlives its connection without losing or repeating a change.
+"""Implements an etcd watch that reconnects without losing or repeating a change.
 
-It has one stream to one server, read directly by the iterator: no task, and no queue but the
-changes of the last message; etcd buffers for a slow reader. `_after` is the revision up to which
-everything was handed out. After the stream ends, the next one starts from there, perhaps at another
-server.
+The iterator reads one stream directly, with no background task; it queues only the last message's
+changes, and etcd buffers for a slow reader. `_after` is the last revision delivered. When the
+stream breaks, the next one resumes from there, perhaps on another server.
 
 Three properties of etcd's watches need care:
 
-- A stream starts *at* a revision. It is asked to start at `_after`, not behind it, and what is
-  known already is dropped: a server forgets a delete that happened exactly at the revision of a
-  compaction, and does not say so to a watch that starts there (found with 3.4.23).
-- A start in the future is waited for in silence, also when the store was restored from a backup.
-  When a server is behind `_after`, a linearizable read distinguishes a slow server from an older
+- A stream starts *at* a revision. It is started at `_after`, not after it, and known changes are
+  dropped: a server forgets a delete that happened exactly at a compaction's revision, and does not
+  tell a watch that starts there (seen with 3.4.23).
+- A watch that starts at a future revision waits silently, also after a restore from a backup. When
+  a server is behind `_after`, a linearizable read distinguishes a lagging server from a restored
   store.
-- Large answers come in fragments, which may split a revision. The changes of a revision are held
-  back until it is certain that they are complete.
+- Large responses are fragmented, which may split a revision. A revision's changes are held back
+  until they are known to be complete.
 """
 
 from __future__ import annotations
@@ -47,13 +46,13 @@ WATCH: Final[Method[pb.WatchRequest, pb.WatchResponse]] = Method(
     "/etcdserverpb.Watch/Watch", pb.WatchResponse
 )
 _Call: TypeAlias = grpc.aio.StreamStreamCall[pb.WatchRequest, pb.WatchResponse]
-_RELIST: Final = "list again, then watch from that revision"
+_RELIST_HINT: Final = "list again, then watch from that revision"
 
 
 class EtcdWatch(AsyncIterator[Changes]):
     """All changes below a prefix after a revision. For one reader at a time.
 
-    A reader that gives up waiting (`asyncio.timeout`) loses nothing and may come back.
+    A reader that times out (`asyncio.timeout`) loses nothing and may resume.
     """
 
     def __init__(
@@ -82,7 +81,7 @@ class EtcdWatch(AsyncIterator[Changes]):
         self._partial: list[Change] = []  # changes of `_partial_revision`, perhaps not all of them
         self._partial_revision = 0
         self._failures = 0
-        self._is_read = False
+        self._is_being_read = False
         self._is_ended = False
 
     def __aiter__(self) -> Self:
@@ -91,8 +90,8 @@ class EtcdWatch(AsyncIterator[Changes]):
 
     async def __anext__(self) -> Changes:
         """Wait for the next change, through any number of lost connections."""
-        assert not self._is_read, "two readers of one watch"
-        self._is_read = True
+        assert not self._is_being_read, "two readers of one watch"
+        self._is_being_read = True
         try:
             while not self._ready:
                 if self._is_over:
@@ -100,7 +99,7 @@ class EtcdWatch(AsyncIterator[Changes]):
                     raise StopAsyncIteration
                 await self._advance()
         finally:
-            self._is_read = False
+            self._is_being_read = False
         changes = self._ready.popleft()
         self._after = changes.revision
         return changes
@@ -110,7 +109,7 @@ class EtcdWatch(AsyncIterator[Changes]):
         return self._is_ended or self._endpoints.is_closed
 
     def end(self) -> None:
-        """End the watch and its stream; its reader stops. Calling it twice is harmless."""
+        """Close the watch and its stream; its reader stops. Idempotent."""
         self._is_ended = True
         self._ready.clear()
         self._hang_up()
@@ -132,7 +131,7 @@ class EtcdWatch(AsyncIterator[Changes]):
             raise
 
     async def _mend(self, err: Exception) -> None:
-        """Switch to another server, after a pause when all have failed."""
+        """Fail over to another server, with a backoff when all have failed."""
         endpoints = self._endpoints
         if self._endpoint is not None:
             endpoints.failed(self._endpoint)
@@ -171,7 +170,7 @@ class EtcdWatch(AsyncIterator[Changes]):
             raise Compacted(
                 f"the store is at revision {revision}, before {self._after} which was seen: "
                 "it was restored from a backup",
-                hint=_RELIST,
+                hint=_RELIST_HINT,
             )
 
     async def _message(
@@ -199,14 +198,14 @@ class EtcdWatch(AsyncIterator[Changes]):
         """Add a message's changes to those that are ready.
 
         Raises:
-            Compacted: The server has forgotten what should come next.
+            Compacted: The next changes were compacted away.
             Lost: The server ended the watch for another reason.
         """
         if message.compact_revision:
             raise Compacted(
                 f"changes after revision {self._after} below {self._prefix!r} are forgotten up to "
                 f"{message.compact_revision}",
-                hint=_RELIST,
+                hint=_RELIST_HINT,
             )
         if message.canceled:
             if "permission denied" in message.cancel_reason:
@@ -217,7 +216,7 @@ class EtcdWatch(AsyncIterator[Changes]):
         if not message.fragment:
             self._complete()
             if not message.events and not message.created and not self._ready:
-                # Progress: everything up to here was sent. Resuming from here outlives compaction.
+                # Progress notification: resuming from this revision survives compaction.
                 self._after = max(self._after, message.header.revision)
 
     def _add(self, event: pb.Event) -> None:
