@@ -1,4 +1,4 @@
-"""Collects the faults that the node's parts find, with the time since when each stands."""
+"""Collects the faults that the node's components report, and tracks when each one started."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MESSAGE_CHARS_MAX: Final = 2_000  # of one fault
 
 
 class Faults:
-    """All faults of the node, by the part that found them."""
+    """All faults of the node, by the component that reported them."""
 
     def __init__(self, clock: Clock, log: Logger) -> None:
         """Start without faults."""
@@ -27,14 +27,14 @@ class Faults:
 
     def all(self) -> tuple[Fault, ...]:
         """Return all faults, at most one of each kind, sorted by kind. Any thread may call it."""
-        found: dict[FaultKind, Fault] = {}
+        by_kind: dict[FaultKind, Fault] = {}
         for faults in tuple(self._by_part.values()):
             for kind, fault in faults.items():
-                found.setdefault(kind, fault)
-        return tuple(found[kind] for kind in sorted(found, key=lambda kind: kind.value))
+                by_kind.setdefault(kind, fault)
+        return tuple(by_kind[kind] for kind in sorted(by_kind, key=lambda kind: kind.value))
 
     def tell(self, part: str, messages: dict[FaultKind, str]) -> None:
-        """Replace the faults of one part; new ones stand since now."""
+        """Replace the faults of one component; new ones start now."""
         before = self._by_part.get(part, {})
         unix_s = self._clock.unix_s()
         after = {
@@ -44,7 +44,7 @@ class Faults:
         self._put(part, before, after)
 
     def tell_faults(self, part: str, faults: Iterable[Fault]) -> None:
-        """Replace the faults of one part by ones that have a time already.
+        """Replace the faults of one component with ones that already have a start time.
 
         Several of one kind become one, with the messages of all and the earliest time.
         """

@@ -1,8 +1,8 @@
 """Merges the logs of several containers into one stream, in time order and without gaps.
 
-Existing lines come first, merged by time; then, with `follow`, new lines as they arrive. An ended
-container is read to its last line; a new attempt, or another task of the slot, from its first.
-A query that names a job has what the node keeps of its last runs.
+Existing lines come first, merged by time; then, with `follow`, new lines as they arrive. An exited
+container is read to its last line; a new attempt, or another task of the slot, from its first. A
+query that names a job also gets the retained logs of its recent runs.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ SOURCES_MAX: Final = 1_024  # containers of one query
 QUEUE_LINES_MAX: Final = 1_000  # of all containers, waiting for the reader
 RETRY_S: Final = 0.5
 READ_OUT_WITHIN_S: Final = 10.0  # how long an ended container stays for readers of its logs
-RUN_IDLE_S: Final = 30.0  # that of a run stays until its readers have made no progress for so long
+RUN_IDLE_S: Final = 30.0  # a job run's container stays until its readers stall for this long
 RUN_READ_OUT_MAX_S: Final = 600.0  # but no longer than this
 _NANOSECONDS: Final = 1_000_000_000
 _STREAMS: Final = {LogStream.STDOUT: LineStream.STDOUT, LogStream.STDERR: LineStream.STDERR}
@@ -43,7 +43,7 @@ _TOO_MANY: Final = f"more than {SOURCES_MAX} containers: this one's logs are not
 
 @dataclass(frozen=True, slots=True)
 class _Source:
-    """A container whose logs are read; `kept` is what is left of it when it is gone."""
+    """A container whose logs are read; `kept` is its retained log if it was removed."""
 
     container_id: str
     task_id: TaskId
@@ -69,7 +69,7 @@ def wanted_by(query: LogQuery, slot: SlotKey) -> bool:
     names, name = query.services, slot.service
     return (
         slot.project == query.project
-        and (not names or name in names or any(is_run_of(name, each) for each in names))
+        and (not names or name in names or any(is_run_of(name, job) for job in names))
         and (not query.slots or slot.slot in query.slots)
     )
 
@@ -142,7 +142,7 @@ class LogReader:
     ) -> None:
         """Prepare the query; nothing is read yet."""
         self._outputs = outputs
-        self._followed_containers = followed
+        self._reader_counts = followed
         self._query = query
         self._cluster_id = cluster_id
         self._tasks = tasks
@@ -151,8 +151,9 @@ class LogReader:
         # By container: the time of the last line read, and how many lines with that time were read
         # (the parts of a long line have the same time).
         self._read_to: dict[str, tuple[int, int]] = {}
-        self._earlier = {
-            (each.task_id, each.attempt): (each.unix_ns, each.lines) for each in query.read_to
+        self._resume_from = {
+            (position.task_id, position.attempt): (position.unix_ns, position.lines)
+            for position in query.read_to
         }
         self._following: dict[str, asyncio.Task[None]] = {}
         self._holds = contextlib.ExitStack()  # keeps containers until they are followed
@@ -176,43 +177,47 @@ class LogReader:
                 async for item in merged:
                     yield item
             if self._query.follow:
-                async with contextlib.aclosing(self._followed()) as followed:
+                async with contextlib.aclosing(self._follow_new()) as followed:
                     async for item in followed:
                         yield item
 
     def _reading(self, source: _Source) -> contextlib.AbstractContextManager[None]:
         is_run = bool(job_of_run(source.slot.service))
-        return self._followed_containers.reading(source.container_id, is_run=is_run)
+        return self._reader_counts.reading(source.container_id, is_run=is_run)
 
     async def _sources(self) -> tuple[_Source, ...]:
         """Return the containers that the query covers, including those of earlier attempts."""
-        found = []
+        sources = []
         states = self._tasks.states.values()
-        others = {each.container_id for each in states if not wanted_by(self._query, each.slot)}
+        others = {task.container_id for task in states if not wanted_by(self._query, task.slot)}
         for container in await self._runtime.containers(self._cluster_id, but=others):
             identity = container.identity
             if identity is None or not container.started_unix_s:
                 continue
             state = self._tasks.states.get(identity.task_id)
             if state is not None and wanted_by(self._query, state.slot):
-                found.append(
+                sources.append(
                     _Source(
                         container.container_id, identity.task_id, identity.slot, identity.attempt
                     )
                 )
-        found += await self._kept({(each.task_id, each.attempt) for each in found})
-        return tuple(sorted(found, key=lambda each: (each.slot, each.attempt))[:SOURCES_MAX])
+        sources += await self._list_retained(
+            {(source.task_id, source.attempt) for source in sources}
+        )
+        return tuple(
+            sorted(sources, key=lambda source: (source.slot, source.attempt))[:SOURCES_MAX]
+        )
 
-    async def _kept(self, there: set[tuple[TaskId, int]]) -> list[_Source]:
-        """Return what is kept of containers of the named services, but for those still there."""
+    async def _list_retained(self, existing: set[tuple[TaskId, int]]) -> list[_Source]:
+        """Return the retained logs of the named services, except for existing containers."""
         if self._outputs is None or not self._query.services:
             return []
         return [
-            _Source(each.path.name, each.task_id, each.slot, each.attempt, each)
-            for each in await self._outputs.found()
-            if wanted_by(self._query, each.slot)
-            and (each.task_id, each.attempt) not in there
-            and each.written_unix_s >= self._query.kept_since_unix_s
+            _Source(output.path.name, output.task_id, output.slot, output.attempt, output)
+            for output in await self._outputs.found()
+            if wanted_by(self._query, output.slot)
+            and (output.task_id, output.attempt) not in existing
+            and output.written_unix_s >= self._query.kept_since_unix_s
         ]
 
     # ---- existing lines --------------------------------------------------------------------------
@@ -227,10 +232,10 @@ class LogReader:
             for number, source in enumerate(sources):
                 if self._query.tail == 0:  # only new lines
                     key = (source.task_id, source.attempt)
-                    self._read_to[source.container_id] = self._earlier.get(key, (now_ns, 0))
+                    self._read_to[source.container_id] = self._resume_from.get(key, (now_ns, 0))
                     continue
                 try:
-                    chunks = await stack.enter_async_context(self._unread(source, self._tail))
+                    chunks = await stack.enter_async_context(self._open_unread(source, self._tail))
                 except FailedPrecondition as error:
                     yield LogNotice(source.task_id, message=str(error))
                     continue
@@ -239,46 +244,46 @@ class LogReader:
                     heapq.heappush(heads, (first.unix_ns, number, first, chunks))
             while heads:
                 _, number, chunk, chunks = heapq.heappop(heads)
-                self._note(sources[number], chunk)
+                self._advance_position(sources[number], chunk)
                 yield sources[number].line(chunk)
                 following = await anext(chunks, None)
                 if following is not None:
                     heapq.heappush(heads, (following.unix_ns, number, following, chunks))
 
     @contextlib.asynccontextmanager
-    async def _unread(
+    async def _open_unread(
         self, source: _Source, tail: int | None = None, *, follow: bool = False
     ) -> AsyncIterator[AsyncIterator[LogChunk]]:
         """Open a container's logs after the lines read before, on this or an earlier stream."""
-        at_ns, lines = self._came_to(source)
+        at_ns, lines = self._read_position(source)
         query = ContainerLogs(
             follow=follow,
-            # Lines with the last one's time are sent again; `_behind` drops those read before.
+            # Lines with the last one's time are sent again; `_skip_read_lines` drops those read before.
             since_unix_ns=(at_ns - 1 if lines else at_ns) if at_ns else self._since_ns,
             until_unix_ns=self._until_ns,
             tail_lines=None if at_ns else tail,
         )
         async with (
-            self._opened(source, query) as chunks,
-            contextlib.aclosing(_behind(chunks, at_ns, lines)) as rest,
+            self._open_logs(source, query) as chunks,
+            contextlib.aclosing(_skip_read_lines(chunks, at_ns, lines)) as rest,
         ):
             yield rest
 
-    def _opened(
+    def _open_logs(
         self, source: _Source, query: ContainerLogs
     ) -> contextlib.AbstractAsyncContextManager[AsyncIterator[LogChunk]]:
         if source.kept is None or self._outputs is None:
             return self._runtime.logs(source.container_id, query)
         return contextlib.aclosing(self._outputs.logs(source.kept, query))
 
-    def _came_to(self, source: _Source) -> tuple[int, int]:
+    def _read_position(self, source: _Source) -> tuple[int, int]:
         """Return the time of the last line read, and how many lines with that time were read."""
-        earlier = self._earlier.get((source.task_id, source.attempt), (0, 0))
+        earlier = self._resume_from.get((source.task_id, source.attempt), (0, 0))
         return self._read_to.setdefault(source.container_id, earlier)
 
-    def _note(self, source: _Source, chunk: LogChunk) -> None:
+    def _advance_position(self, source: _Source, chunk: LogChunk) -> None:
         """Record how far a container was read."""
-        self._followed_containers.count_line(source.container_id)
+        self._reader_counts.count_line(source.container_id)
         at_ns, count = self._read_to.get(source.container_id, (0, 0))
         if chunk.unix_ns > at_ns:
             self._read_to[source.container_id] = (chunk.unix_ns, 1)
@@ -287,13 +292,13 @@ class LogReader:
 
     # ---- new lines -------------------------------------------------------------------------------
 
-    async def _followed(self) -> AsyncGenerator[LogLine | LogNotice, None]:
+    async def _follow_new(self) -> AsyncGenerator[LogLine | LogNotice, None]:
         """Yield new lines as they arrive, until cancelled."""
         queue: asyncio.Queue[LogLine | LogNotice] = asyncio.Queue(QUEUE_LINES_MAX)
         watching = asyncio.create_task(self._watch_all(queue), name="followed containers")
         try:
             while True:
-                yield await _next(queue, watching)
+                yield await _next_item(queue, watching)
         finally:
             watching.cancel()
             await asyncio.wait({watching})
@@ -334,7 +339,7 @@ class LogReader:
         with self._reading(source):
             while True:
                 try:
-                    await self._read_on(source, queue)
+                    await self._enqueue_unread(source, queue)
                     return
                 except DrayError as error:
                     if not error.retryable:
@@ -342,15 +347,17 @@ class LogReader:
                         return
                     await self._clock.sleep(RETRY_S)  # containers and logs outlive the engine
 
-    async def _read_on(self, source: _Source, queue: asyncio.Queue[LogLine | LogNotice]) -> None:
+    async def _enqueue_unread(
+        self, source: _Source, queue: asyncio.Queue[LogLine | LogNotice]
+    ) -> None:
         """Put the unread lines into the queue, each once."""
-        async with self._unread(source, follow=True) as chunks:
+        async with self._open_unread(source, follow=True) as chunks:
             async for chunk in chunks:
                 await queue.put(source.line(chunk))
-                self._note(source, chunk)
+                self._advance_position(source, chunk)
 
 
-async def _behind(
+async def _skip_read_lines(
     chunks: AsyncIterator[LogChunk], at_ns: int, lines: int
 ) -> AsyncGenerator[LogChunk, None]:
     """Yield all chunks but the first `lines` with the time `at_ns`."""
@@ -361,7 +368,7 @@ async def _behind(
         yield chunk
 
 
-async def _next(
+async def _next_item(
     queue: asyncio.Queue[LogLine | LogNotice], filling: asyncio.Task[None]
 ) -> LogLine | LogNotice:
     """Return the next item of a queue; raise the exception that ended the task filling it."""

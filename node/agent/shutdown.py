@@ -1,4 +1,4 @@
-"""Stops all containers of the machine gracefully, dependents first."""
+"""Stops all of the node's containers gracefully, in reverse dependency order."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ __all__ = ["SLACK_S", "end_all", "end_without_agent", "ready_to_end"]
 SLACK_S: Final = 30.0  # beyond the grace periods: for the engine, and for endpoints to be withdrawn
 _MAY_RUN: Final = frozenset({AttemptState.CREATING, AttemptState.STARTING, AttemptState.RUNNING})
 _HAS_CONTAINER: Final = _MAY_RUN | {AttemptState.STOPPING}
-_RUNS: Final = frozenset({ContainerState.RUNNING, ContainerState.PAUSED})
+_RUNNING_STATES: Final = frozenset({ContainerState.RUNNING, ContainerState.PAUSED})
 
 Entries = Callable[[TaskState], TaskSpecEntry]
 
@@ -38,12 +38,12 @@ async def end_all(tasks: TaskTable, entry_of: Entries, wake: Callable[[TaskId], 
         DeadlineExceeded: Some do not end: Docker does not answer.
         DrayError: The states cannot be stored.
     """
-    while left := _with_container(tasks):
+    while left := _list_with_container(tasks):
         longest_s = max(entry_of(state).template.container.stop_grace_s for state in left)
         try:
             # The grace period counts twice: for connections to drain, and for the process to end.
             async with asyncio.timeout(2 * longest_s + SLACK_S):
-                while len(_with_container(tasks)) >= len(left):
+                while len(_list_with_container(tasks)) >= len(left):
                     for task_id in ready_to_end(tasks.states, entry_of):
                         tasks.apply(task_id, MachineStops())
                         wake(task_id)
@@ -68,11 +68,11 @@ async def end_without_agent(
         DrayError: The engine does not answer, or a process does not end.
     """
     states: dict[TaskId, TaskState] = {}
-    for each in containers:
-        if each.identity is not None and each.state in _RUNS:
-            task_id, slot = each.identity.task_id, each.identity.slot
+    for container in containers:
+        if container.identity is not None and container.state in _RUNNING_STATES:
+            task_id, slot = container.identity.task_id, container.identity.slot
             states[task_id] = TaskState(
-                task_id, slot, state=AttemptState.RUNNING, container_id=each.container_id
+                task_id, slot, state=AttemptState.RUNNING, container_id=container.container_id
             )
 
     async def stop(state: TaskState) -> None:
@@ -86,7 +86,7 @@ async def end_without_agent(
         while states:
             is_free.clear()
             ready = ready_to_end(states, entry_of)
-            if not ready and all(each.state is AttemptState.RUNNING for each in states.values()):
+            if not ready and all(task.state is AttemptState.RUNNING for task in states.values()):
                 ready = list(states)  # of two revisions, which depend on each other
             for task_id in ready:
                 state = states[task_id]
@@ -110,5 +110,5 @@ def ready_to_end(states: Mapping[TaskId, TaskState], entry_of: Entries) -> list[
     ]
 
 
-def _with_container(tasks: TaskTable) -> list[TaskState]:
+def _list_with_container(tasks: TaskTable) -> list[TaskState]:
     return [state for state in tasks.states.values() if state.state in _HAS_CONTAINER]

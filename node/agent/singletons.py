@@ -1,4 +1,7 @@
-"""Runs singletons only while the leader grants it, and has the guard end them in time."""
+"""Runs singleton tasks only while they hold a lease from the leader, and keeps the guard informed.
+
+The guard (`dray.node.guard`) is a separate process that kills a container when its lease expires.
+"""
 
 from __future__ import annotations
 
@@ -24,18 +27,18 @@ from dray.node_messages import GrantReply, GrantRequest
 __all__ = ["NoGuard", "SingletonGuard", "Singletons"]
 
 ASK_EVERY_S: Final = 1.0
-START_LEFT_S: Final = 4.0  # no container is started on a grant that ends sooner
+START_LEFT_S: Final = 4.0  # no container is started on a lease that expires sooner
 
 
 class SingletonGuard(Protocol):
-    """Ends containers in time; see `dray.node.guard`. Its methods block."""
+    """Kills containers at lease expiry; see `dray.node.guard`. Its methods block."""
 
     def read(self) -> tuple[Guarded, ...]:
-        """Return what was guarded last."""
+        """Return the tasks that were last written."""
         ...
 
     def write(self, tasks: Iterable[Guarded]) -> None:
-        """Replace what is guarded."""
+        """Replace the guarded tasks."""
         ...
 
 
@@ -82,56 +85,58 @@ class Singletons:
         self._writing = asyncio.Lock()
         self._granted = Signal()  # also sent when a task comes or goes
         self._is_complete = False
-        self._asked: frozenset[TaskId] | None = None
-        self._asked_at_s = 0.0
+        self._requested: frozenset[TaskId] | None = None
+        self._requested_at_s = 0.0
 
     async def load(self) -> None:
-        """Take over what the last daemon left running.
+        """Load the leases that the previous daemon left.
 
         Raises:
             DrayError: The guard's file cannot be read.
         """
-        self._guarded = {each.task_id: each for each in await asyncio.to_thread(self._guard.read)}
-        for each in self._guarded.values():
-            self._grants.claim(each.task_id, each.slot, each.until_s)
+        self._guarded = {
+            guarded.task_id: guarded for guarded in await asyncio.to_thread(self._guard.read)
+        }
+        for guarded in self._guarded.values():
+            self._grants.claim(guarded.task_id, guarded.slot, guarded.until_s)
 
     async def adopted(self) -> None:
-        """Claim the slots of all that runs; what runs without a grant ends now."""
+        """Claim the slots of all running singletons; those without a lease are stopped now."""
         now_s = self._clock.boottime_s()
         for state in self._tasks.states.values():
             if not state.is_done and self._work(state).entry.singleton:
                 self._grants.claim(state.task_id, state.slot, now_s)
         self._is_complete = True
-        await self._tell_guard()
+        await self._update_guard()
 
     async def run(self) -> None:
-        """Tell the guard of every change, and every second while there is any, until cancelled.
+        """Update the guard on every change, and every second while it has tasks; runs forever.
 
-        A guard that somebody has killed is started again so, also while the leader is away.
+        This also restarts a guard that was killed, even while there is no leader.
         """
         number = self._granted.number
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(ASK_EVERY_S if self._guarded else None):
                     number = await self._granted.wait(number)
-            await self._tell_guard()
+            await self._update_guard()
 
     # ---- for tasks
 
     async def may_start(self, state: TaskState) -> None:
-        """Wait until the leader grants a task its slot; its reason says what it waits for."""
+        """Wait until a task has a lease; meanwhile its status gives the reason for waiting."""
         self._grants.claim(state.task_id, state.slot)
         self._tasks.changed.send()
-        while self._left_s(state.task_id) < START_LEFT_S:
+        while self._lease_left_s(state.task_id) < START_LEFT_S:
             number = self._granted.number
-            self._tasks.note(state.task_id, self._why_not(state.task_id))
+            self._tasks.note(state.task_id, self._describe_wait(state.task_id))
             await self._granted.wait(number)
 
     async def guarded(self, task_id: TaskId) -> bool:
-        """Tell the guard of a container that is about to start; return whether it may."""
-        is_told = await self._tell_guard()
-        self._granted.send()  # from now on `run` has something to look after
-        return is_told and self._left_s(task_id) >= START_LEFT_S
+        """Register a starting container with the guard; return whether it may start."""
+        is_registered = await self._update_guard()
+        self._granted.send()  # `run` now has a task to watch
+        return is_registered and self._lease_left_s(task_id) >= START_LEFT_S
 
     def has_lapsed(self, task_id: TaskId) -> bool:
         """Return whether the guard has ended a task's container, or is about to."""
@@ -139,24 +144,24 @@ class Singletons:
         if state is None or task_id not in self._grants.claims:
             return False
         is_signalled = self._signalled.get(task_id) == state.container_id
-        return is_signalled or self._left_s(task_id) <= STOP_S
+        return is_signalled or self._lease_left_s(task_id) <= STOP_S
 
-    def _why_not(self, task_id: TaskId) -> str:
+    def _describe_wait(self, task_id: TaskId) -> str:
         claim = self._grants.claims.get(task_id)
         other_s = 0.0 if claim is None else claim.other_until_s - self._clock.boottime_s()
         if other_s > 0:
             return f"waits: another task of this singleton may still run for {other_s:.0f} s"
         return "waits for the leader's permission, because only one task of a singleton may run"
 
-    def _left_s(self, task_id: TaskId) -> float:
+    def _lease_left_s(self, task_id: TaskId) -> float:
         claim = self._grants.claims.get(task_id)
         return 0.0 if claim is None else claim.until_s - self._clock.boottime_s()
 
     # ---- for the stream to the leader
 
     def new_stream(self) -> None:
-        """Ask at once: this leader may know nothing yet."""
-        self._asked = None
+        """Request leases immediately: a new leader may not know them."""
+        self._requested = None
 
     async def next_request(self) -> GrantRequest:
         """Return the next request when it is due, to be sent at once.
@@ -168,11 +173,11 @@ class Singletons:
             self._drop_ended()
             claimed = frozenset(self._grants.claims)
             now_s = self._clock.boottime_s()
-            left_s = self._asked_at_s + ASK_EVERY_S - now_s
-            if claimed != self._asked or (claimed and left_s <= 0):
-                if claimed != self._asked:
+            left_s = self._requested_at_s + ASK_EVERY_S - now_s
+            if claimed != self._requested or (claimed and left_s <= 0):
+                if claimed != self._requested:
                     self._granted.send()
-                self._asked, self._asked_at_s = claimed, now_s
+                self._requested, self._requested_at_s = claimed, now_s
                 return self._grants.request(now_s, is_complete=self._is_complete)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(left_s if claimed else None):
@@ -181,12 +186,12 @@ class Singletons:
     def take(self, reply: GrantReply) -> None:
         """Take the leader's reply to a request."""
         for task_id, state in self._tasks.states.items():  # it comes too late for these containers
-            if task_id in self._grants.claims and self._left_s(task_id) <= STOP_S:
+            if task_id in self._grants.claims and self._lease_left_s(task_id) <= STOP_S:
                 self._signalled[task_id] = state.container_id
         self._grants.take(reply)
         self._granted.send()
 
-    # ---- inside
+    # ---- internals
 
     def _drop_ended(self) -> None:
         """Give up the slots of tasks whose containers have ended for good."""
@@ -197,25 +202,25 @@ class Singletons:
             for task_id in over:
                 self._signalled.pop(task_id, None)
 
-    async def _tell_guard(self) -> bool:
-        """Tell the guard until when all may run; return whether it knows."""
+    async def _update_guard(self) -> bool:
+        """Write all lease deadlines for the guard; return whether that succeeded."""
         async with self._writing:
             self._drop_ended()
             before = self._guarded
-            found = [self._as_guarded(task_id) for task_id in self._grants.claims]
-            self._guarded = {each.task_id: each for each in found if each.container_id}
+            tasks = [self._as_guarded(task_id) for task_id in self._grants.claims]
+            self._guarded = {task.task_id: task for task in tasks if task.container_id}
             if not before and not self._guarded:
                 return True
             try:
                 await asyncio.to_thread(self._guard.write, tuple(self._guarded.values()))
-            except DrayError as error:  # it goes by what it knows: the tasks end sooner
+            except DrayError as error:  # it keeps the old deadlines, so tasks stop sooner
                 self._log.warning("cannot reach the guard of singletons", error=str(error))
                 return False
             return True
 
     def _as_guarded(self, task_id: TaskId) -> Guarded:
         claim = self._grants.claims[task_id]
-        # The guard's process ends when all is long past. What still runs then has to end now.
+        # The guard exits when all deadlines are long past, so set an expired one to now.
         until_s = max(claim.until_s, self._clock.boottime_s())
         if not self._is_complete:  # what the disk says of its container may be older
             return replace(self._guarded[task_id], until_s=until_s)

@@ -1,4 +1,4 @@
-"""Substitutes for the cluster's network and for gossip, used while a node joins and in tests.
+"""Provides no-op network and discovery implementations, used while a node joins and in tests.
 
 `PlainNetwork` attaches every container to one existing Docker network; `NoDiscovery` has no peers.
 """
@@ -70,7 +70,7 @@ class PlainNetwork:
         return 0
 
     async def is_listening(self, pid: int) -> bool:
-        """Return True: it is not looked at."""
+        """Return True without checking."""
         return True
 
     async def watch(self, watched: Mapping[str, bool]) -> None:
@@ -158,7 +158,7 @@ class NoDiscovery:
         return ()
 
     async def wait_evidence(self, after: int) -> int:
-        """Wait until cancelled: there is nobody to probe."""
+        """Wait until cancelled: there are no peers to probe."""
         await asyncio.get_running_loop().create_future()
         return after
 

@@ -32,37 +32,37 @@ class VolumeRemovals:
         self._runtime = runtime
         self._tasks = tasks
         self._log = log
-        self._removed = removed
-        self._asked: dict[str, tuple[str, ...]] = {}
-        self._news = Signal()
-        self._handled: str | None = None
+        self._on_removed = removed
+        self._queued: dict[str, tuple[str, ...]] = {}
+        self._request_added = Signal()
+        self._current_project: str | None = None
 
     def ask(self, project: str, names: Iterable[str]) -> None:
         """Queue volumes of a project for removal; replaces an earlier request for the project."""
-        if project in self._asked or len(self._asked) < PROJECTS_MAX:
-            self._asked[project] = tuple(names)[:NAMES_MAX]
-            self._news.send()
+        if project in self._queued or len(self._queued) < PROJECTS_MAX:
+            self._queued[project] = tuple(names)[:NAMES_MAX]
+            self._request_added.send()
 
     @property
     def is_busy(self) -> bool:
         """Whether a request is queued or being handled."""
-        return bool(self._asked) or self._handled is not None
+        return bool(self._queued) or self._current_project is not None
 
     async def run(self, cluster_id: ClusterId) -> None:
         """Handle requests until cancelled."""
         number = 0
         while True:
-            number = await self._news.wait(number)
-            while self._asked:
-                project = next(iter(self._asked))
-                names = self._asked.pop(project)
-                self._handled = project
+            number = await self._request_added.wait(number)
+            while self._queued:
+                project = next(iter(self._queued))
+                names = self._queued.pop(project)
+                self._current_project = project
                 try:
                     await self._remove(project, names, cluster_id)
                 except (Unavailable, DeadlineExceeded) as error:
                     self._log.warning("volumes not removed", project=project, error=str(error))
                 finally:
-                    self._handled = None
+                    self._current_project = None
 
     async def _remove(self, project: str, names: tuple[str, ...], cluster_id: ClusterId) -> None:
         if any(state.slot.project == project for state in self._tasks.states.values()):
@@ -78,4 +78,4 @@ class VolumeRemovals:
                     "volume not removed", project=project, volume=name, reason=refused.message
                 )
         # Also if none was left: the leader asks because the last report still lists one.
-        self._removed()
+        self._on_removed()

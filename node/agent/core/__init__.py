@@ -1,1 +1,1 @@
-"""Decisions of the agent. Pure."""
+"""Pure agent logic: assignments, the task state machine, restarts and published endpoints."""

@@ -1,8 +1,8 @@
-"""Brings stored task states up to date with the engine's containers after a restart. Pure.
+"""Reconciles stored task states with the engine's containers after a daemon restart.
 
-`adopted` turns what the engine shows into events of the state machine, so that a daemon killed
-between any two steps continues there: running containers are left alone, and the end of others is
-handled as if the daemon had seen it.
+`adopted` turns the engine's state into events of the task state machine, so a daemon that was
+killed between any two steps resumes there: running containers are left alone, and exits are handled
+as if the daemon had seen them. The module is pure.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def foreign_reason(container: Container, known: Collection[str]) -> str:
 def newest_containers(
     containers: Iterable[Container], states: Mapping[TaskId, TaskState]
 ) -> dict[TaskId, Container]:
-    """Return the container of the highest attempt of each task.
+    """Return the container of each task's highest attempt.
 
     One that was made ahead of its attempt is left out: the attempt finds it when it begins.
 
@@ -80,15 +80,15 @@ def newest_containers(
         if container.identity is not None:
             state = states.get(container.identity.task_id)
             is_created = container.state is ContainerState.CREATED
-            if is_created and state is not None and _attempt(container) > state.attempt:
+            if is_created and state is not None and _attempt_number(container) > state.attempt:
                 continue
             other = newest.setdefault(container.identity.task_id, container)
-            if _attempt(container) > _attempt(other):
+            if _attempt_number(container) > _attempt_number(other):
                 newest[container.identity.task_id] = container
     return newest
 
 
-def _attempt(container: Container) -> int:
+def _attempt_number(container: Container) -> int:
     return container.identity.attempt if container.identity is not None else 0
 
 
@@ -101,35 +101,35 @@ def adopted(
     is_reboot: bool,
     has_lapsed: bool = False,
 ) -> TaskState | None:
-    """Return the current state of a task; None: it has neither a stored state nor a container.
+    """Return a task's current state, or None if it has no stored state and no container.
 
     Args:
-        state: The stored state; None: there is none (the file was lost).
-        container: The container of its highest attempt; None: there is none.
-        rules: The service's.
+        state: The stored state; None if the file was lost.
+        container: The container of its highest attempt, if any.
+        rules: The service's restart rules.
         now: The time.
-        is_reboot: The machine was restarted since the state was written.
-        has_lapsed: It is a singleton whose grant has run out meanwhile.
+        is_reboot: Whether the host has rebooted since the state was written.
+        has_lapsed: Whether it is a singleton whose lease has expired meanwhile.
     """
     if state is None:
-        return None if container is None else _from_container(container, now)
+        return None if container is None else _state_from_container(container, now)
     state = with_current_clock(state, now)
-    if container is not None and _attempt(container) > state.attempt:
-        found = _from_container(container, now)
-        state = replace(found, is_wanted=state.is_wanted, ends_unix_s=state.ends_unix_s)
-    elif container is None or _attempt(container) < state.attempt:
-        return _without_container(state, rules, now, is_reboot=is_reboot)
+    if container is not None and _attempt_number(container) > state.attempt:
+        reconstructed = _state_from_container(container, now)
+        state = replace(reconstructed, is_wanted=state.is_wanted, ends_unix_s=state.ends_unix_s)
+    elif container is None or _attempt_number(container) < state.attempt:
+        return _adopt_missing_container(state, rules, now, is_reboot=is_reboot)
     if container.state is ContainerState.EXITED:
         if state.state is AttemptState.CREATING:  # a start does not wait for the disk
             state = replace(state, state=AttemptState.STARTING)
         ended = replace(ended_event(container, is_reboot=is_reboot), has_lapsed=has_lapsed)
         return step(replace(state, container_id=container.container_id), ended, rules, now)
-    return _with_container(state, container, rules, now)
+    return _adopt_live_container(state, container, rules, now)
 
 
 def is_newer(container: Container | None, state: TaskState) -> bool:
     """Return whether a container belongs to a later attempt than the stored one."""
-    return container is not None and _attempt(container) > state.attempt
+    return container is not None and _attempt_number(container) > state.attempt
 
 
 def with_current_clock(state: TaskState, now: Now) -> TaskState:
@@ -140,7 +140,7 @@ def with_current_clock(state: TaskState, now: Now) -> TaskState:
     return replace(state, wait_until_at_s=wait_until_at_s, deadline_at_s=later, tries=0)
 
 
-def _from_container(container: Container, now: Now) -> TaskState:
+def _state_from_container(container: Container, now: Now) -> TaskState:
     """Return a state reconstructed from a container alone."""
     identity = container.identity
     assert identity is not None, container.container_id
@@ -160,7 +160,7 @@ def _from_container(container: Container, now: Now) -> TaskState:
     )
 
 
-def _without_container(
+def _adopt_missing_container(
     state: TaskState, rules: TaskRules, now: Now, *, is_reboot: bool
 ) -> TaskState:
     if state.state in (AttemptState.STARTING, AttemptState.RUNNING):
@@ -168,7 +168,7 @@ def _without_container(
     return replace(state, container_id="") if state.container_id else state
 
 
-def _with_container(
+def _adopt_live_container(
     state: TaskState, container: Container, rules: TaskRules, now: Now
 ) -> TaskState:
     """Return the state updated from the container of its attempt, which has not ended."""
@@ -179,7 +179,7 @@ def _with_container(
 
 
 def ended_event(container: Container, *, is_reboot: bool = False) -> ContainerEnded:
-    """Return the event that a container's end is for its task."""
+    """Return the state machine event for a container's exit."""
     return ContainerEnded(
         container.exit_code,
         oom_killed=container.oom_killed,

@@ -1,4 +1,4 @@
-"""Decides which assignments the node accepts, and which tasks they start and stop. Pure."""
+"""Validates the leader's task assignments, and computes which tasks to start and stop."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class AssignedTasks:
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """What the node has when an assignment arrives.
+    """The node's state when an assignment arrives.
 
     Attributes:
         cluster_id: The node's cluster.
@@ -102,7 +102,7 @@ class Refusing(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class NotAccepted:
-    """The assignment is refused and the previous one stays in force; `reason` is for people."""
+    """A rejected assignment; the previous one stays in force. `reason` is for users."""
 
     kind: Refusing
     reason: str
@@ -121,9 +121,10 @@ def accept(
     if assignment.node_id != held.node_id:
         return NotAccepted(Refusing.WRONG_NODE, f"it is for node {assignment.node_id}")
     if held.assigned is not None and assignment.version < held.assigned.assignment.version:
-        current = _text(held.assigned.assignment)
+        current = _format_version(held.assigned.assignment)
         return NotAccepted(
-            Refusing.OLD, f"it is from {_text(assignment)}; the current one is from {current}"
+            Refusing.OLD,
+            f"it is from {_format_version(assignment)}; the current one is from {current}",
         )
     if len(assignment.tasks) > TASKS_MAX:
         return NotAccepted(
@@ -139,7 +140,7 @@ def accept(
         return NotAccepted(
             Refusing.SPEC_MISSING, f"revision {revision} of {name}{more} was never sent"
         )
-    whole = Assignment(
+    complete = Assignment(
         assignment.cluster_id,
         assignment.node_id,
         assignment.epoch,
@@ -147,10 +148,10 @@ def accept(
         assignment.tasks,
         tuple(known[key] for key in needed),
     )
-    return AssignedTasks(whole, {parts.project: parts for parts in projects})
+    return AssignedTasks(complete, {parts.project: parts for parts in projects})
 
 
-def _text(assignment: Assignment) -> str:
+def _format_version(assignment: Assignment) -> str:
     epoch = assignment.epoch
     return f"epoch {epoch.generation}/{epoch.create_revision}, revision {assignment.mod_revision}"
 
@@ -158,8 +159,8 @@ def _text(assignment: Assignment) -> str:
 def _known_specs(held: Held, assignment: Assignment) -> dict[_Revision, TaskSpecEntry]:
     """Return all known specs; those of the message take precedence."""
     before = held.assigned.assignment.specs if held.assigned is not None else ()
-    every = (*before, *held.specs, *assignment.specs)
-    return {(entry.service, entry.service_revision): entry for entry in every}
+    all_specs = (*before, *held.specs, *assignment.specs)
+    return {(entry.service, entry.service_revision): entry for entry in all_specs}
 
 
 # ---- changes -------------------------------------------------------------------------------------
@@ -167,7 +168,7 @@ def _known_specs(held: Held, assignment: Assignment) -> dict[_Revision, TaskSpec
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What a new assignment changes for the node's tasks.
+    """The changes that a new assignment makes to the node's tasks.
 
     Attributes:
         start: New tasks, in the assignment's order.
@@ -190,7 +191,7 @@ def change_to(
     known: Mapping[TaskId, TaskState],
     orphans: Iterable[TaskId],
 ) -> Change:
-    """Return what a newly accepted assignment changes for the node's tasks.
+    """Compute the task changes that a newly accepted assignment requires.
 
     Args:
         assigned: The newly assigned tasks.
@@ -228,7 +229,7 @@ def change_to(
 def without_earlier_jobs(
     dependencies: Iterable[Dependency], task: TaskState, local: Mapping[ServiceKey, list[TaskState]]
 ) -> list[Dependency]:
-    """Return the dependencies that an attempt waits for: of jobs only those that came with it.
+    """Return an attempt's dependencies, without jobs that were not assigned along with it.
 
     The leader assigns a task after its jobs have completed, or with them in a gang. Any other job
     belongs to a later update, which must not hold up a restart or a failover.
@@ -253,32 +254,32 @@ def without_earlier_jobs(
 def unmet(
     dependencies: Iterable[Dependency], project: str, local: Mapping[ServiceKey, list[TaskState]]
 ) -> str:
-    """Return which dependency a task still waits for on this node, for people; empty: none.
+    """Describe the dependency that a task still waits for on this node; empty if none.
 
     Only services with a task on this node count: the leader keeps the order across nodes.
     """
     for dependency in dependencies:
         states = local.get(ServiceKey(project, dependency.service), [])
         states = [state for state in states if state.is_wanted]
-        if states and not any(_holds(dependency.condition, state) for state in states):
-            return f"waits for {dependency.service} {_WORDS[dependency.condition]}"
+        if states and not any(_is_satisfied(dependency.condition, state) for state in states):
+            return f"waits for {dependency.service} {_CONDITION_PHRASES[dependency.condition]}"
     return ""
 
 
-_WORDS: Final = {
+_CONDITION_PHRASES: Final = {
     DependencyCondition.STARTED: "to start",
     DependencyCondition.HEALTHY: "to be healthy",
     DependencyCondition.COMPLETED: "to complete",
 }
 
 
-def _holds(condition: DependencyCondition, state: TaskState) -> bool:
+def _is_satisfied(condition: DependencyCondition, state: TaskState) -> bool:
     match condition:
         case DependencyCondition.STARTED:
             return state.state is AttemptState.RUNNING or state.state is AttemptState.COMPLETED
         case DependencyCondition.HEALTHY:
             # without a health check a started container counts as healthy
-            is_well = state.health in (Health.HEALTHY, Health.NONE)
-            return state.is_asleep or (state.state is AttemptState.RUNNING and is_well)
+            is_healthy = state.health in (Health.HEALTHY, Health.NONE)
+            return state.is_asleep or (state.state is AttemptState.RUNNING and is_healthy)
         case DependencyCondition.COMPLETED:
             return state.state is AttemptState.COMPLETED

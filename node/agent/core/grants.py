@@ -1,7 +1,7 @@
-"""Which singletons may run on this node, and until when. Pure.
+"""Tracks the leases (grants) that allow singleton tasks to run on this node.
 
-All times are on CLOCK_BOOTTIME, which goes on while the machine sleeps. A grant counts from when
-its request was sent, so that a late reply never makes it longer.
+All times are on CLOCK_BOOTTIME, which keeps running while the host is suspended. A lease counts
+from when its request was sent, so a late reply never extends it. The module is pure.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ UNANSWERED_MAX: Final = 16  # requests; older ones would grant nothing any more
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """A task that runs or is to start.
+    """The lease state of a singleton task that runs or is about to start.
 
     Attributes:
         slot: Its slot.
-        until_s: It may run until then; 0: it may not.
-        other_until_s: Another task of its slot may run until then, by the last reply; 0: none.
+        until_s: Its lease expiry; 0: it has no lease.
+        other_until_s: The expiry of another task's lease on the slot, from the last reply; 0: none.
     """
 
     slot: SlotKey
@@ -36,7 +36,7 @@ class Claim:
 
 
 class Grants:
-    """The grants of one node."""
+    """The singleton leases of one node."""
 
     def __init__(self) -> None:
         """Start without any."""
@@ -50,7 +50,7 @@ class Grants:
         return MappingProxyType(self._claims)
 
     def claim(self, task_id: TaskId, slot: SlotKey, until_s: float = 0.0) -> None:
-        """Claim a slot for a task; one that is claimed already keeps its grant."""
+        """Request a lease on a slot for a task; an existing claim keeps its lease."""
         self._claims.setdefault(task_id, Claim(slot, until_s))
 
     def drop(self, task_ids: Iterable[TaskId]) -> None:
@@ -64,13 +64,13 @@ class Grants:
         self._sent_at_s[self._sequence] = now_s
         self._sent_at_s.pop(self._sequence - UNANSWERED_MAX, None)
         claims = tuple(
-            GrantClaim(task_id, each.slot, is_held=each.until_s > now_s)
-            for task_id, each in sorted(self._claims.items())
+            GrantClaim(task_id, claim.slot, is_held=claim.until_s > now_s)
+            for task_id, claim in sorted(self._claims.items())
         )
         return GrantRequest(self._sequence, is_complete, claims)
 
     def take(self, reply: GrantReply) -> None:
-        """Take the leader's reply; one to an unknown request changes nothing."""
+        """Apply the leader's reply; a reply to an unknown request changes nothing."""
         sent_at_s = self._sent_at_s.pop(reply.sequence, None)
         if sent_at_s is None:
             return

@@ -1,4 +1,4 @@
-"""The node's identity, and the configuration that it gets from the leader. Pure values."""
+"""Defines the node's persistent identity and the configuration that the leader sends to it."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ class Identity:
     """The node's identity.
 
     Attributes:
-        node_id: Made at its first start.
-        life: Number of the daemon's newest start; it only grows.
-        cluster_id: Its cluster; None: it has not joined one yet.
-        epoch: Highest epoch of a leader that it has seen; None: none.
+        node_id: Generated at the first start.
+        life: The boot number, which increases with every start of the daemon.
+        cluster_id: Its cluster; None if it has not joined one yet.
+        epoch: The highest leader epoch that it has seen, if any.
     """
 
     node_id: NodeId

@@ -1,4 +1,4 @@
-"""Decides whether a new assignment may help a task that could not get its image. Pure."""
+"""Detects new registry credentials or a new image pin, which justify retrying a failed pull."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ def has_new_image_source(
     """Return whether a task has another login for its registry, or a pin that it lacked."""
     if before is None or task_id not in before.tasks or task_id not in after.tasks:
         return False
-    return _source(before, task_id) != _source(after, task_id)
+    return _image_source(before, task_id) != _image_source(after, task_id)
 
 
-def _source(assigned: AssignedTasks, task_id: TaskId) -> tuple[str, bytes]:
+def _image_source(assigned: AssignedTasks, task_id: TaskId) -> tuple[str, bytes]:
     """Return the image of a task, and the digest of its login."""
     task = assigned.tasks[task_id]
     reference = assigned.entry(task).template.container.image.reference

@@ -1,4 +1,4 @@
-"""Computes the node's network configuration from what gossip knows of the other nodes. Pure."""
+"""Computes the node's overlay network configuration from the peers that gossip knows."""
 
 from __future__ import annotations
 
@@ -72,8 +72,8 @@ def _is_unknown(view: FactView, peer: NetworkPeer) -> bool:
     member = view.member(peer.node_id)
     if member is None:
         return True
-    is_told = view.fact(FactKey(peer.node_id, SUBNET_FACT)) is not None
-    return not is_told and member.state is not MemberState.LEFT
+    has_subnet = view.fact(FactKey(peer.node_id, SUBNET_FACT)) is not None
+    return not has_subnet and member.state is not MemberState.LEFT
 
 
 def network_config(
@@ -94,10 +94,10 @@ def network_config(
         closed_ports: See `NetworkConfig`.
     """
     record, cluster = config.record, config.cluster
-    found = peers_of(view, record.node_id)
-    subnets = {peer.subnet for peer in found}
+    gossiped = peers_of(view, record.node_id)
+    subnets = {peer.subnet for peer in gossiped}
     kept = remembered_peers(view, before, config.removed_nodes)
-    peers = (*found, *(peer for peer in kept if peer.subnet not in subnets))
+    peers = (*gossiped, *(peer for peer in kept if peer.subnet not in subnets))
     return NetworkConfig(
         record.node_id,
         address,

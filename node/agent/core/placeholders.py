@@ -1,4 +1,4 @@
-"""Fills in the placeholders of a task, which only its node knows. Pure."""
+"""Expands Swarm-style template placeholders, such as the task slot and node name, in a task."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dray.templates.swarm import Mistakes, Placeholders, fill_container, fill_vo
 __all__ = ["placeholders", "with_placeholders"]
 
 # Swarm names processors as the kernel does, images name them as Go does.
-_MACHINES: Final[Mapping[str, str]] = {
+_UNAME_ARCHITECTURES: Final[Mapping[str, str]] = {
     "amd64": "x86_64",
     "arm64": "aarch64",
     "arm": "armv7l",
@@ -22,7 +22,7 @@ _MACHINES: Final[Mapping[str, str]] = {
 
 
 def placeholders(work: Work, platform: str) -> Placeholders:
-    """Return what placeholders stand for in a task.
+    """Return the values of the placeholders for a task.
 
     Args:
         work: An attempt of it.
@@ -38,7 +38,7 @@ def placeholders(work: Work, platform: str) -> Placeholders:
         node_id=work.node_id,
         node_name=work.node_name,
         os=os,
-        machine=_MACHINES.get(architecture, architecture),
+        machine=_UNAME_ARCHITECTURES.get(architecture, architecture),
     )
 
 
@@ -62,11 +62,13 @@ def with_placeholders(work: Work, values: Placeholders) -> Work | Refused:
         path, mistake = next(iter(mistakes.items()))
         return Refused(Refusal.INVALID, f"{'.'.join(map(str, path))}: {mistake}")
     creatable = frozenset(work.parts.creatable_volumes)
-    own = {
+    creatable_here = {
         filled.name
         for volume, filled in zip(work.parts.volumes, volumes, strict=True)
         if volume.name in creatable
     }
-    parts = replace(work.parts, volumes=volumes, creatable_volumes=tuple(sorted(creatable | own)))
+    parts = replace(
+        work.parts, volumes=volumes, creatable_volumes=tuple(sorted(creatable | creatable_here))
+    )
     entry = replace(work.entry, template=replace(template, container=container))
     return replace(work, entry=entry, parts=parts)

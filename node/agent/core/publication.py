@@ -1,4 +1,4 @@
-"""Computes what the node publishes to its peers about its services and their endpoints. Pure."""
+"""Computes the service endpoints that this node publishes through gossip."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ __all__ = ["askers", "endpoint_of", "is_returning", "is_served", "service_facts"
 
 _EXPOSED: Final = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp))?")
 _PORTS_MAX: Final = 64  # ports of one endpoint that are published
-_SERVED: Final = (AttemptState.RUNNING, AttemptState.STOPPING)
-SOON_S: Final = 1.0  # a client repeats an unanswered request to connect after this time
-FAILURES_MAX: Final = 3  # in a row, after which nobody waits for a task any more
+_SERVING_STATES: Final = (AttemptState.RUNNING, AttemptState.STOPPING)
+SOON_S: Final = 1.0  # a TCP client retransmits its SYN after this time
+FAILURES_MAX: Final = 3  # consecutive ones, after which the endpoint is no longer kept
 
 
 def service_facts(
@@ -62,8 +62,10 @@ def service_facts(
             vip=_vip(assigned.parts(service.project), service.service),
             published=tuple(port for port in entry.ports if port.mode is PublishMode.INGRESS),
             affinity=entry.client_ip_affinity,
-            endpoints=tuple(sorted(endpoints[service], key=lambda each: (each.slot, each.task_id))),
-            static=_static(entry, assigned.parts(service.project)),
+            endpoints=tuple(
+                sorted(endpoints[service], key=lambda endpoint: (endpoint.slot, endpoint.task_id))
+            ),
+            static=_static_addresses(entry, assigned.parts(service.project)),
         )
         for service, entry in entries.items()
     }
@@ -71,11 +73,11 @@ def service_facts(
 
 def is_served(state: TaskState) -> bool:
     """Return whether a task has an endpoint to publish."""
-    return state.state in _SERVED and bool(state.container_id)
+    return state.state in _SERVING_STATES and bool(state.container_id)
 
 
 def is_returning(state: TaskState) -> bool:
-    """Return whether a task's container has ended, and the next one is about to start.
+    """Return whether a task's container has exited and its replacement is about to start.
 
     It gets the same address, so a client that finds no other endpoint can wait for it instead of
     being refused.
@@ -96,40 +98,44 @@ def askers(assigned: AssignedTasks, states: Iterable[TaskState]) -> Mapping[str,
         assigned: The node's assigned tasks.
         states: Its tasks.
     """
-    found: dict[str, Asker] = {}
+    clients: dict[str, Asker] = {}
     of_revision: dict[tuple[ServiceKey, ServiceRevision], Asker] = {}  # the same for all replicas
     for state in states:
         task = assigned.tasks.get(state.task_id)
         if task is None or not state.address or state.is_ended:
             continue
         key = (task.slot.service_key, task.service_revision)
-        asker = of_revision.get(key) or _asker(assigned, task)
+        asker = of_revision.get(key) or _dns_client(assigned, task)
         of_revision[key] = asker
         for address in filter(None, (state.address, state.address6)):
-            found[address] = asker
-    return found
+            clients[address] = asker
+    return clients
 
 
-def _asker(assigned: AssignedTasks, task: TaskAssignment) -> Asker:
+def _dns_client(assigned: AssignedTasks, task: TaskAssignment) -> Asker:
     project, template = task.slot.project, assigned.entry(task).template
     names = {network.key: network.name for network in assigned.parts(project).networks}
-    networks = frozenset(names.get(each.network, each.network) for each in template.networks)
+    networks = frozenset(
+        names.get(attachment.network, attachment.network) for attachment in template.networks
+    )
     links = sorted((link.alias, ServiceKey(project, link.service)) for link in template.links)
     return Asker(project, networks, tuple(links), has_servers=bool(template.container.dns))
 
 
-def _static(entry: TaskSpecEntry, parts: ProjectParts) -> tuple[tuple[str, str], ...]:
+def _static_addresses(entry: TaskSpecEntry, parts: ProjectParts) -> tuple[tuple[str, str], ...]:
     names = {network.key: network.name for network in parts.networks}
-    found = {
-        (names.get(each.network, each.network), each.ipv4_address)
-        for each in entry.template.networks
-        if each.ipv4_address
+    addresses = {
+        (names.get(attachment.network, attachment.network), attachment.ipv4_address)
+        for attachment in entry.template.networks
+        if attachment.ipv4_address
     }
-    return tuple(sorted(found))
+    return tuple(sorted(addresses))
 
 
 def _vip(parts: ProjectParts, service: str) -> str:
-    return next((each.vip for each in parts.service_addresses if each.service == service), "")
+    return next(
+        (address.vip for address in parts.service_addresses if address.service == service), ""
+    )
 
 
 def endpoint_of(
@@ -139,12 +145,19 @@ def endpoint_of(
     state: TaskState,
     node_address: str,
 ) -> Endpoint:
-    """Return the endpoint of a task: being stopped it is draining, and returning it is starting."""
+    """Return a task's endpoint: draining while it stops, and starting while it restarts."""
     template = entry.template
     names = {network.key: network.name for network in parts.networks}
-    attached = [(names.get(each.network, each.network), each) for each in template.networks]
-    own = [template.container_name] if template.container_name else []
-    aliases = {(network, alias) for network, each in attached for alias in (*each.aliases, *own)}
+    attached = [
+        (names.get(attachment.network, attachment.network), attachment)
+        for attachment in template.networks
+    ]
+    container_names = [template.container_name] if template.container_name else []
+    aliases = {
+        (network, alias)
+        for network, attachment in attached
+        for alias in (*attachment.aliases, *container_names)
+    }
     is_host = template.network_mode is NetworkMode.HOST
     return Endpoint(
         task.slot,
@@ -159,10 +172,10 @@ def endpoint_of(
         aliases=tuple(sorted(aliases)),
         share=next(
             (
-                each.percent
-                for each in parts.traffic_shares
-                if each.service == task.slot.service
-                and each.service_revision == task.service_revision
+                traffic_share.percent
+                for traffic_share in parts.traffic_shares
+                if traffic_share.service == task.slot.service
+                and traffic_share.service_revision == task.service_revision
             ),
             None,
         ),
@@ -178,10 +191,10 @@ def _ports(entry: TaskSpecEntry) -> tuple[EndpointPort, ...]:
         if known is None or (port.name and not known.name):
             ports[(port.target, protocol)] = EndpointPort(port.target, protocol, port.name)
     for text in entry.template.expose:
-        found = _EXPOSED.fullmatch(text)
-        if found is None:
+        match = _EXPOSED.fullmatch(text)
+        if match is None:
             continue
-        first, last, protocol = int(found[1]), int(found[2] or found[1]), found[3] or "tcp"
+        first, last, protocol = int(match[1]), int(match[2] or match[1]), match[3] or "tcp"
         for number in range(first, min(last, first + _PORTS_MAX) + 1):
             ports.setdefault((number, protocol), EndpointPort(number, protocol))
     return tuple(ports[key] for key in sorted(ports)[:_PORTS_MAX])

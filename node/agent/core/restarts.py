@@ -1,8 +1,7 @@
-"""Decides whether an ended task is restarted on this node, and after which back-off. Pure.
+"""Applies a service's restart policy: whether an exited task restarts, and after which backoff.
 
-The service's `RestartPolicy` decides whether. A container that ran well is restarted at once. The
-pause doubles with every consecutive attempt that did not, so that a crash loop costs the machine
-little.
+A container that ran long enough is restarted immediately. The delay doubles with each consecutive
+short run, so that a crash loop costs the host little. The module is pure.
 """
 
 from __future__ import annotations
@@ -40,7 +39,7 @@ class RestartIn:
 
 @dataclass(frozen=True, slots=True)
 class GiveUp:
-    """No further attempt follows; `reason` is empty after an end that the policy expects."""
+    """No further attempt follows; `reason` is empty after an exit that the policy expects."""
 
     reason: str = ""
 
@@ -54,16 +53,16 @@ def restart_after(
     ends: int,
     is_passing: bool = False,
 ) -> RestartIn | GiveUp:
-    """Return what follows an attempt that ended.
+    """Decide what follows an attempt that has ended.
 
     Args:
-        policy: The service's rule.
+        policy: The service's restart policy.
         state: COMPLETED, FAILED or REJECTED.
-        is_job: A job's success is its end, whatever the policy says.
-        failures: Consecutive attempts that did not run well, this one included; 0: it ran well.
-        ends: Ends within the policy's window, this one included.
-        is_passing: What ended it passes: the machine went down, or a registry is away. A service
-            has not done its work then, and goes on even without a restart policy.
+        is_job: A job that succeeds is done, whatever the policy says.
+        failures: Consecutive short runs, including this one; 0 if this one ran long enough.
+        ends: Exits within the policy's window, including this one.
+        is_passing: The cause is transient, such as a host reboot or a registry outage. A service is
+            then restarted even without a restart policy.
     """
     assert state in (AttemptState.COMPLETED, AttemptState.FAILED, AttemptState.REJECTED), state
     is_success = state is AttemptState.COMPLETED
@@ -87,14 +86,14 @@ def restart_after(
         within = f" within {policy.window_s:g} s" if policy.window_s > 0 else ""
         count = "once" if policy.attempts_max == 1 else f"{policy.attempts_max} times"
         return GiveUp(f"it was restarted {count}{within}, the limit of its policy")
-    return RestartIn(_pause_s(policy, state, failures))
+    return RestartIn(_backoff_s(policy, state, failures))
 
 
-def _pause_s(policy: RestartPolicy, state: AttemptState, failures: int) -> float:
-    """Return the pause before the next attempt, which grows up to the delay of the policy.
+def _backoff_s(policy: RestartPolicy, state: AttemptState, failures: int) -> float:
+    """Return the backoff before the next attempt, which grows up to the policy's delay.
 
-    It begins with that delay where each attempt costs something: one of a limited number, which
-    have to outlast what the service waits for, or a request to a registry.
+    It starts at that delay if each attempt has a cost: attempts are limited and must outlast
+    whatever the service waits for, or each one sends a request to a registry.
     """
     if not failures:
         return 0.0
@@ -105,14 +104,14 @@ def _pause_s(policy: RestartPolicy, state: AttemptState, failures: int) -> float
 
 
 def ran_well(policy: RestartPolicy, ran_s: float) -> bool:
-    """Return whether a container that ran so many seconds counts as started well."""
+    """Return whether a container that ran this long counts as successfully started."""
     return ran_s >= max(policy.window_s, RAN_WELL_AFTER_S)
 
 
 def ends_in_window(
     policy: RestartPolicy, ends_unix_s: tuple[float, ...], now_unix_s: float
 ) -> tuple[float, ...]:
-    """Return the ends that still count, oldest first, at most `ENDS_KEPT_MAX`."""
+    """Return the exit times that still count, oldest first, at most `ENDS_KEPT_MAX`."""
     if policy.window_s > 0:
         ends_unix_s = tuple(at for at in ends_unix_s if at > now_unix_s - policy.window_s)
     return ends_unix_s[-ENDS_KEPT_MAX:]

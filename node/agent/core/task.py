@@ -1,4 +1,4 @@
-"""The state machine of a task and its attempts. Pure.
+"""Implements the pure state machine of a task and its attempts (container runs).
 
 `step` applies an event to a `TaskState`; `command` returns what to do next in a state. Both are
 tables over `AttemptState` and depend on nothing else, so a daemon that was killed between any two
@@ -100,7 +100,7 @@ _Attempt: TypeAlias = AttemptState
 
 @dataclass(frozen=True, slots=True)
 class Now:
-    """The time: `at_s` is monotonic, for decisions; `unix_s` is wall-clock time, for people."""
+    """The time: `at_s` is monotonic, for decisions; `unix_s` is wall-clock time, for display."""
 
     at_s: float
     unix_s: float
@@ -160,17 +160,17 @@ class HookFailed:
 
 @dataclass(frozen=True, slots=True)
 class ContainerEnded:
-    """The container ended by itself.
+    """The container exited without being told to stop.
 
     Attributes:
-        exit_code: Exit status; None: not known.
-        oom_killed: The kernel killed it for memory.
+        exit_code: Exit status; None if unknown.
+        oom_killed: The kernel's OOM killer killed it.
         error: Docker's error message.
-        is_reboot: It ended because the machine went down: not counted as its failure.
-        remark: What else may explain the end, such as the last output.
-        late_s: Seconds between its end and this event, spent on finding out why it ended.
-        has_lapsed: It is a singleton that was ended because its grant ran out: no failure of its
-            own either.
+        is_reboot: It exited because the host went down, which does not count as a failure.
+        remark: Further explanation, such as the log tail.
+        late_s: Seconds between the exit and this event, spent finding the cause.
+        has_lapsed: It is a singleton that was killed because its lease expired, which does not
+            count as a failure either.
     """
 
     exit_code: int | None
@@ -183,7 +183,7 @@ class ContainerEnded:
 
     @property
     def is_own(self) -> bool:
-        """Whether the task ended by itself, which its restart policy counts."""
+        """Whether the task itself caused the exit, so that its restart policy counts it."""
         return not (self.is_reboot or self.has_lapsed)
 
 
@@ -209,17 +209,17 @@ class ContainerStopped:
 
 @dataclass(frozen=True, slots=True)
 class NobodyConnects:
-    """Nobody has connected to the container for a while, and it may sleep."""
+    """The container has had no connections for a while, and may be scaled to zero."""
 
 
 @dataclass(frozen=True, slots=True)
 class SomebodyConnects:
-    """Somebody connects to a task that sleeps."""
+    """A client is connecting to a task that was scaled to zero."""
 
 
 @dataclass(frozen=True, slots=True)
 class MachineStops:
-    """The machine is about to restart or to power off."""
+    """The host is about to reboot or power off."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -288,19 +288,19 @@ class StopCause(enum.Enum):
     HOOK_FAILED = 4
     """A post_start hook failed."""
     MACHINE = 5
-    """The machine goes down; the task starts again with it."""
+    """The host is shutting down; the task starts again after the boot."""
     IDLE = 6
-    """Nobody connects to it; the task starts again with the next connection."""
+    """It has no connections; the task starts again with the next one."""
 
     @property
     def is_orderly(self) -> bool:
-        """Whether the container is in order, so that connections drain and pre_stop hooks run."""
+        """Whether this is a graceful stop: connections drain and pre_stop hooks run."""
         return self in (StopCause.ORDERED, StopCause.MACHINE, StopCause.IDLE)
 
 
 @dataclass(frozen=True, slots=True)
 class TaskState:
-    """The state of one task: its newest attempt, and what counts of earlier ones.
+    """The state of one task: its newest attempt, and the history that restarts depend on.
 
     Attributes:
         task_id: The task.
@@ -414,7 +414,7 @@ class Command:
 _UNHEALTHY: Final = "its health check failed"
 _ASLEEP: Final = "sleeps until somebody connects"
 _RESTARTED: Final = "the machine was restarted"
-_LAPSED: Final = "the leader was out of reach for too long, and a singleton is stopped then"
+_LEASE_EXPIRED: Final = "the leader was out of reach for too long, and a singleton is stopped then"
 _COMMANDS: Final[Mapping[AttemptState, CommandKind]] = MappingProxyType(
     {
         _Attempt.PENDING: CommandKind.WAIT,
@@ -444,7 +444,7 @@ def command(state: TaskState) -> Command:
 
 def step(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
     """Return the state after an event; the same object if the event has no effect."""
-    handler = _STEPS.get((state.state, type(event)))
+    handler = _TRANSITIONS.get((state.state, type(event)))
     after = state if handler is None else handler(state, event, rules, now)
     assert after.version >= state.version, (state, event, after)
     return after
@@ -475,12 +475,12 @@ def _enter(state: TaskState, to: AttemptState, now: Now, reason: str = "") -> Ta
     )
 
 
-def _begin(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_wait_over(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, WaitOver)
     return _enter(state, _Attempt.PULLING, now)
 
 
-def _pulled(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_image_ready(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, ImageReady)
     entered = _enter(state, _Attempt.CREATING, now)
     return replace(
@@ -488,7 +488,7 @@ def _pulled(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> Task
     )
 
 
-def _created(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_created(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, ContainerCreated)
     return replace(
         _enter(state, _Attempt.STARTING, now, event.remark),
@@ -499,7 +499,7 @@ def _created(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> Tas
     )
 
 
-def _started(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _on_started(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, ContainerStarted)
     entered = _enter(state, _Attempt.RUNNING, now, state.remark)
     running = replace(
@@ -509,11 +509,13 @@ def _started(state: TaskState, event: Event, rules: TaskRules, now: Now) -> Task
         deadline_at_s=None,
     )
     if event.health is Health.UNHEALTHY:  # while its post_start hooks ran
-        return _ill(running, event.check_failure, rules, now)
+        return _handle_unhealthy(running, event.check_failure, rules, now)
     return running
 
 
-def _unwanted_early(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_unwanted_before_create(
+    state: TaskState, event: Event, _rules: TaskRules, now: Now
+) -> TaskState:
     """Stop an attempt that has no container yet."""
     assert isinstance(event, Wanted)
     if event.is_wanted or not state.is_wanted:
@@ -521,15 +523,17 @@ def _unwanted_early(state: TaskState, event: Event, _rules: TaskRules, now: Now)
     return replace(_enter(state, _Attempt.STOPPED, now), is_wanted=False)
 
 
-def _unwanted(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_unwanted(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     """Stop an attempt whose container may run, or is being created."""
     assert isinstance(event, Wanted)
     if event.is_wanted or not state.is_wanted:
         return state
-    return replace(_stopping(state, StopCause.ORDERED, now), is_wanted=False)
+    return replace(_enter_stopping(state, StopCause.ORDERED, now), is_wanted=False)
 
 
-def _unwanted_late(state: TaskState, event: Event, _rules: TaskRules, _now: Now) -> TaskState:
+def _on_unwanted_after_stop(
+    state: TaskState, event: Event, _rules: TaskRules, _now: Now
+) -> TaskState:
     """Rule out further attempts of a task whose attempt is ending or over."""
     assert isinstance(event, Wanted)
     if event.is_wanted or not state.is_wanted:
@@ -537,23 +541,23 @@ def _unwanted_late(state: TaskState, event: Event, _rules: TaskRules, _now: Now)
     return replace(state, is_wanted=False, next_attempt_unix_s=0.0)
 
 
-def _stopping(state: TaskState, cause: StopCause, now: Now, reason: str = "") -> TaskState:
+def _enter_stopping(state: TaskState, cause: StopCause, now: Now, reason: str = "") -> TaskState:
     entered = _enter(state, _Attempt.STOPPING, now, reason)
     return replace(entered, stop_cause=cause, deadline_at_s=None)
 
 
-def _machine_stops(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_host_shutdown(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, MachineStops)
-    return _stopping(state, StopCause.MACHINE, now, _RESTARTED)
+    return _enter_stopping(state, StopCause.MACHINE, now, _RESTARTED)
 
 
-def _nobody_connects(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_idle(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, NobodyConnects)
-    return _stopping(state, StopCause.IDLE, now, "nobody connects to it")
+    return _enter_stopping(state, StopCause.IDLE, now, "nobody connects to it")
 
 
-def _asleep(state: TaskState, now: Now) -> TaskState:
-    """End an attempt that another one follows as soon as somebody connects; it ran well."""
+def _enter_sleep(state: TaskState, now: Now) -> TaskState:
+    """End an idle attempt successfully; the next one starts with the next connection."""
     return replace(
         _enter(state, _Attempt.COMPLETED, now, _ASLEEP),
         failures=0,
@@ -564,7 +568,7 @@ def _asleep(state: TaskState, now: Now) -> TaskState:
     )
 
 
-def _somebody_connects(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_connection(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, SomebodyConnects)
     if not state.is_asleep:
         return state
@@ -573,66 +577,68 @@ def _somebody_connects(state: TaskState, event: Event, _rules: TaskRules, now: N
     )
 
 
-def _too_late(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_deadline(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, DeadlinePassed)
     last = f": {state.reason}" if state.reason else ""
     reason = f"it did not start within {START_DEADLINE_S:g} s{last}"
-    return _stopping(state, StopCause.DEADLINE, now, reason)
+    return _enter_stopping(state, StopCause.DEADLINE, now, reason)
 
 
-def _hook_failed(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_hook_failed(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, HookFailed)
-    return _stopping(state, StopCause.HOOK_FAILED, now, event.reason)
+    return _enter_stopping(state, StopCause.HOOK_FAILED, now, event.reason)
 
 
-def _health(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _on_health(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, HealthSeen)
-    is_ill = state.state is _Attempt.RUNNING and event.health is Health.UNHEALTHY
-    if event.health is state.health and not (is_ill and _ends_ill(rules)):
+    is_unhealthy = state.state is _Attempt.RUNNING and event.health is Health.UNHEALTHY
+    if event.health is state.health and not (is_unhealthy and _stops_unhealthy(rules)):
         return state
     seen = replace(state, health=event.health)
     if state.state is not _Attempt.RUNNING:
         return seen
     if event.health is Health.UNHEALTHY:
-        return _ill(seen, event.check_failure, rules, now)
+        return _handle_unhealthy(seen, event.check_failure, rules, now)
     return replace(seen, reason=state.remark)
 
 
-def _ends_ill(rules: TaskRules) -> bool:
-    """Return whether an unhealthy container is ended; without a restart its service would, too."""
+def _stops_unhealthy(rules: TaskRules) -> bool:
+    """Return whether to stop an unhealthy container; not if the service would never restart."""
     return rules.is_job or rules.restart.condition is not RestartCondition.NONE
 
 
-def _ill(state: TaskState, check_failure: str, rules: TaskRules, now: Now) -> TaskState:
-    """End an unhealthy container, unless its service would end with it: it may get well."""
+def _handle_unhealthy(
+    state: TaskState, check_failure: str, rules: TaskRules, now: Now
+) -> TaskState:
+    """Stop an unhealthy container, unless it would not be restarted: it may still recover."""
     reason = f"{_UNHEALTHY}: {check_failure}" if check_failure else _UNHEALTHY
-    if not _ends_ill(rules):
+    if not _stops_unhealthy(rules):
         return replace(state, reason=reason[:REASON_LENGTH_MAX])
-    return _stopping(state, StopCause.UNHEALTHY, now, reason)
+    return _enter_stopping(state, StopCause.UNHEALTHY, now, reason)
 
 
-def _ended(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _on_exited(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
     """End an attempt whose container ended by itself."""
     assert isinstance(event, ContainerEnded)
     is_success = event.exit_code == 0 and event.is_own
     to = _Attempt.COMPLETED if is_success else _Attempt.FAILED
     ended = replace(state, exit_code=event.exit_code)
     then = Now(now.at_s - event.late_s, now.unix_s - event.late_s)
-    return _over(ended, to, end_reason(event), rules, then, is_own=event.is_own)
+    return _end_attempt(ended, to, end_reason(event), rules, then, is_own=event.is_own)
 
 
 def end_reason(event: ContainerEnded) -> str:
-    """Return why a container ended, for people; empty when there is nothing to say."""
-    reason = _why_it_ended(event)
-    whole = f"{reason}: {event.remark}" if event.remark else reason
-    return whole[:REASON_LENGTH_MAX]
+    """Return why a container exited, for users; empty if there is nothing to report."""
+    reason = _describe_exit(event)
+    full_reason = f"{reason}: {event.remark}" if event.remark else reason
+    return full_reason[:REASON_LENGTH_MAX]
 
 
-def _why_it_ended(event: ContainerEnded) -> str:
+def _describe_exit(event: ContainerEnded) -> str:
     if event.is_reboot:
         return _RESTARTED
     if event.has_lapsed:
-        return _LAPSED
+        return _LEASE_EXPIRED
     if event.oom_killed:
         return "it was killed: out of memory (raise its memory limit, or reduce its memory use)"
     if event.error:
@@ -647,37 +653,37 @@ def _why_it_ended(event: ContainerEnded) -> str:
     return "" if event.exit_code == 0 else f"it ended with exit code {event.exit_code}"
 
 
-def _gone(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _on_container_gone(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, ContainerGone)
     gone = replace(state, container_id="")
     reason = "its container was removed by somebody else"
     if event.is_reboot:
         reason = _RESTARTED
-    return _over(gone, _Attempt.FAILED, reason, rules, now, is_own=not event.is_reboot)
+    return _end_attempt(gone, _Attempt.FAILED, reason, rules, now, is_own=not event.is_reboot)
 
 
-def _stopped(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _on_stopped(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
     """End an attempt whose container was stopped: on request, or because it had failed."""
     assert isinstance(event, ContainerStopped)
     if state.stop_cause is StopCause.IDLE and state.is_wanted:
-        return _asleep(state, now)
+        return _enter_sleep(state, now)
     if state.stop_cause in (StopCause.ORDERED, None) or not state.is_wanted:
         return replace(_enter(state, _Attempt.STOPPED, now), deadline_at_s=None)
     is_own = state.stop_cause is not StopCause.MACHINE
     is_late = state.stop_cause is StopCause.DEADLINE
-    return _over(
+    return _end_attempt(
         state, _Attempt.FAILED, state.reason, rules, now, is_own=is_own, is_passing=is_late
     )
 
 
-def _refused(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _on_step_refused(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
     """Repeat the step if it may succeed later; otherwise reject the attempt."""
     assert isinstance(event, StepRefused)
     refused = event.refused
     tries_left = state.state is not _Attempt.PULLING or state.tries + 1 < PULLS_MAX
     if refused.retryable and tries_left:
-        return _again(state, refused.message, now)
-    return _over(
+        return _schedule_retry(state, refused.message, now)
+    return _end_attempt(
         state,
         _Attempt.REJECTED,
         refused.message,
@@ -689,16 +695,16 @@ def _refused(state: TaskState, event: Event, rules: TaskRules, now: Now) -> Task
     )
 
 
-def _failed(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_step_failed(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     """Repeat the step; the start deadline is extended while the engine does not answer."""
     assert isinstance(event, StepFailed | StepRefused)
     reason = event.reason if isinstance(event, StepFailed) else event.refused.message
     is_timed = state.deadline_at_s is not None
     later = now.at_s + START_DEADLINE_S if is_timed else None
-    return replace(_again(state, reason, now), deadline_at_s=later)
+    return replace(_schedule_retry(state, reason, now), deadline_at_s=later)
 
 
-def _again(state: TaskState, reason: str, now: Now) -> TaskState:
+def _schedule_retry(state: TaskState, reason: str, now: Now) -> TaskState:
     delay_s = min(0.5 * 2.0 ** min(state.tries, 16), RETRY_DELAY_MAX_S)
     return replace(
         state,
@@ -708,7 +714,7 @@ def _again(state: TaskState, reason: str, now: Now) -> TaskState:
     )
 
 
-def _over(
+def _end_attempt(
     state: TaskState,
     to: AttemptState,
     reason: str,
@@ -721,13 +727,13 @@ def _over(
     """End the attempt, and decide whether another one follows.
 
     Args:
-        state: Before the end.
+        state: The state before the end.
         to: COMPLETED, FAILED or REJECTED.
-        reason: Why.
-        rules: The service's.
+        reason: Why it ends.
+        rules: The service's restart rules.
         now: The time.
-        is_own: The task caused the end itself: it counts towards the policy's limits.
-        is_passing: What caused it passes by itself; so does all that is not the task's own.
+        is_own: The task itself caused the end, so it counts towards the policy's limits.
+        is_passing: The cause is transient; so is every cause that is not the task's own.
     """
     ran_s = now.unix_s - state.started_unix_s if state.started_unix_s else 0.0
     failures = 0 if not is_own or ran_well(rules.restart, ran_s) else state.failures + 1
@@ -786,7 +792,7 @@ def _next_attempt(state: TaskState, event: Event, _rules: TaskRules, now: Now) -
     )
 
 
-def _pull_again(state: TaskState, _event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _retry_pull(state: TaskState, _event: Event, rules: TaskRules, now: Now) -> TaskState:
     """Retry at once a task that never got its image; a job that has given up stays failed."""
     if (
         state.image_digest
@@ -800,50 +806,53 @@ def _pull_again(state: TaskState, _event: Event, rules: TaskRules, now: Now) -> 
 
 _Handler: TypeAlias = Callable[[TaskState, Event, TaskRules, Now], TaskState]
 
-_STEPS: Final[Mapping[tuple[AttemptState, type], _Handler]] = MappingProxyType(
+_TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _Handler]] = MappingProxyType(
     {
-        (_Attempt.PENDING, WaitOver): _begin,
-        (_Attempt.PENDING, Wanted): _unwanted_early,
-        (_Attempt.PULLING, ImageReady): _pulled,
-        (_Attempt.PULLING, StepRefused): _refused,
-        (_Attempt.PULLING, StepFailed): _failed,
-        (_Attempt.PULLING, Wanted): _unwanted_early,
-        (_Attempt.CREATING, ContainerCreated): _created,
-        (_Attempt.CREATING, StepRefused): _refused,
-        (_Attempt.CREATING, StepFailed): _failed,
-        (_Attempt.CREATING, DeadlinePassed): _too_late,
-        (_Attempt.CREATING, Wanted): _unwanted,
-        (_Attempt.CREATING, MachineStops): _machine_stops,
-        (_Attempt.STARTING, ContainerStarted): _started,
-        (_Attempt.STARTING, HookFailed): _hook_failed,
-        (_Attempt.STARTING, HealthSeen): _health,
-        (_Attempt.STARTING, ContainerEnded): _ended,
-        (_Attempt.STARTING, ContainerGone): _gone,
-        (_Attempt.STARTING, StepRefused): _refused,
-        (_Attempt.STARTING, StepFailed): _failed,
-        (_Attempt.STARTING, DeadlinePassed): _too_late,
-        (_Attempt.STARTING, Wanted): _unwanted,
-        (_Attempt.STARTING, MachineStops): _machine_stops,
-        (_Attempt.RUNNING, HealthSeen): _health,
-        (_Attempt.RUNNING, ContainerEnded): _ended,
-        (_Attempt.RUNNING, ContainerGone): _gone,
-        (_Attempt.RUNNING, StepFailed): _failed,
-        (_Attempt.RUNNING, StepRefused): _failed,  # it may run: only its end ends the attempt
-        (_Attempt.RUNNING, Wanted): _unwanted,
-        (_Attempt.RUNNING, MachineStops): _machine_stops,
-        (_Attempt.RUNNING, NobodyConnects): _nobody_connects,
-        (_Attempt.STOPPING, ContainerStopped): _stopped,
-        (_Attempt.STOPPING, StepFailed): _failed,
-        (_Attempt.STOPPING, StepRefused): _failed,
-        (_Attempt.STOPPING, Wanted): _unwanted_late,
-        (_Attempt.COMPLETED, Wanted): _unwanted_late,
-        (_Attempt.COMPLETED, SomebodyConnects): _somebody_connects,
-        (_Attempt.FAILED, Wanted): _unwanted_late,
-        (_Attempt.REJECTED, Wanted): _unwanted_late,
+        (_Attempt.PENDING, WaitOver): _on_wait_over,
+        (_Attempt.PENDING, Wanted): _on_unwanted_before_create,
+        (_Attempt.PULLING, ImageReady): _on_image_ready,
+        (_Attempt.PULLING, StepRefused): _on_step_refused,
+        (_Attempt.PULLING, StepFailed): _on_step_failed,
+        (_Attempt.PULLING, Wanted): _on_unwanted_before_create,
+        (_Attempt.CREATING, ContainerCreated): _on_created,
+        (_Attempt.CREATING, StepRefused): _on_step_refused,
+        (_Attempt.CREATING, StepFailed): _on_step_failed,
+        (_Attempt.CREATING, DeadlinePassed): _on_deadline,
+        (_Attempt.CREATING, Wanted): _on_unwanted,
+        (_Attempt.CREATING, MachineStops): _on_host_shutdown,
+        (_Attempt.STARTING, ContainerStarted): _on_started,
+        (_Attempt.STARTING, HookFailed): _on_hook_failed,
+        (_Attempt.STARTING, HealthSeen): _on_health,
+        (_Attempt.STARTING, ContainerEnded): _on_exited,
+        (_Attempt.STARTING, ContainerGone): _on_container_gone,
+        (_Attempt.STARTING, StepRefused): _on_step_refused,
+        (_Attempt.STARTING, StepFailed): _on_step_failed,
+        (_Attempt.STARTING, DeadlinePassed): _on_deadline,
+        (_Attempt.STARTING, Wanted): _on_unwanted,
+        (_Attempt.STARTING, MachineStops): _on_host_shutdown,
+        (_Attempt.RUNNING, HealthSeen): _on_health,
+        (_Attempt.RUNNING, ContainerEnded): _on_exited,
+        (_Attempt.RUNNING, ContainerGone): _on_container_gone,
+        (_Attempt.RUNNING, StepFailed): _on_step_failed,
+        (
+            _Attempt.RUNNING,
+            StepRefused,
+        ): _on_step_failed,  # it may run: only its end ends the attempt
+        (_Attempt.RUNNING, Wanted): _on_unwanted,
+        (_Attempt.RUNNING, MachineStops): _on_host_shutdown,
+        (_Attempt.RUNNING, NobodyConnects): _on_idle,
+        (_Attempt.STOPPING, ContainerStopped): _on_stopped,
+        (_Attempt.STOPPING, StepFailed): _on_step_failed,
+        (_Attempt.STOPPING, StepRefused): _on_step_failed,
+        (_Attempt.STOPPING, Wanted): _on_unwanted_after_stop,
+        (_Attempt.COMPLETED, Wanted): _on_unwanted_after_stop,
+        (_Attempt.COMPLETED, SomebodyConnects): _on_connection,
+        (_Attempt.FAILED, Wanted): _on_unwanted_after_stop,
+        (_Attempt.REJECTED, Wanted): _on_unwanted_after_stop,
         (_Attempt.COMPLETED, WaitOver): _next_attempt,
         (_Attempt.FAILED, WaitOver): _next_attempt,
         (_Attempt.REJECTED, WaitOver): _next_attempt,
-        (_Attempt.REJECTED, ImageSourceChanged): _pull_again,
+        (_Attempt.REJECTED, ImageSourceChanged): _retry_pull,
     }
 )
 """The transition for each pair of state and event; all other pairs change nothing."""

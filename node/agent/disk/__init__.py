@@ -1,1 +1,1 @@
-"""What the agent keeps on the node's disk, and in which format."""
+"""Persists the agent's state in the node's data directory."""

@@ -1,4 +1,4 @@
-"""Folders and small files of the daemon; writes are atomic and durable (`dray.atomic_files`)."""
+"""Creates and locks the daemon's directories, and reads and atomically writes its small files."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ FILE_BYTES_MAX: Final = 256 * 1024 * 1024  # 508 tasks of the largest services t
 
 
 def make_folder(path: Path, mode: int = 0o700) -> None:
-    """Make a folder and its parents, if they are missing.
+    """Create a directory and its parents, if they are missing.
 
     Raises:
         FailedPrecondition: It cannot be made.
@@ -31,7 +31,7 @@ def make_folder(path: Path, mode: int = 0o700) -> None:
 
 
 def lock_folder(path: Path) -> int:
-    """Lock a folder against other daemons; return the descriptor that holds the lock.
+    """Lock a directory against other daemons; return the descriptor that holds the lock.
 
     The kernel releases the lock when the process ends.
 

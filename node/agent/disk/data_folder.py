@@ -1,4 +1,4 @@
-"""Reads and writes the node's data folder, which holds all state that survives a restart."""
+"""Reads and writes the node's data directory, which holds all state that survives a restart."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _Value = TypeVar("_Value")
 
 
 class Disk:
-    """The node's data folder. Its methods block: call them in a thread.
+    """The node's data directory. Its methods block: call them in a thread.
 
     Every write is atomic and durable when the method returns. Files have mode 0600: the
     configuration contains the keys of gossip.
@@ -49,7 +49,7 @@ class Disk:
     """
 
     def __init__(self, folder: Path) -> None:
-        """Set the folder; nothing is read or made yet."""
+        """Set the directory; nothing is read or created yet."""
         self.folder = folder
         self._lock = -1
         self._problems: list[str] = []
@@ -60,27 +60,27 @@ class Disk:
         return problems
 
     def open(self, new_id: Callable[[], str], unix_s: float) -> Identity:
-        """Make the folder if needed, lock it, and store a new life number.
+        """Create the directory if necessary, lock it, and store a new boot number.
 
         Args:
-            new_id: Makes the node's id at its first start.
+            new_id: Generates the node's id at its first start.
             unix_s: Wall-clock time.
 
         Returns:
-            The node's identity, with the new life: max(previous + 1, seconds since 1970).
+            The node's identity, with the new boot number: max(previous + 1, Unix seconds).
         """
         make_folder(self.folder)
         if self._lock < 0:
             self._lock = lock_folder(self.folder)
-        found = self._read_identity()
-        if found is None:
-            found = Identity(NodeId(new_id()), 0)
-        identity = replace(found, life=max(found.life + 1, int(unix_s)))
+        stored = self._read_identity()
+        if stored is None:
+            stored = Identity(NodeId(new_id()), 0)
+        identity = replace(stored, life=max(stored.life + 1, int(unix_s)))
         self.write_identity(identity)
         return identity
 
     def close(self) -> None:
-        """Release the lock on the folder."""
+        """Release the lock on the directory."""
         if self._lock >= 0:
             os.close(self._lock)
             self._lock = -1
@@ -98,7 +98,7 @@ class Disk:
         write_file(self.folder / "config.json", pack_config(config))
 
     def read_network(self) -> NetworkConfig | None:
-        """Return the last configuration of the machine's network; None: none that can be read.
+        """Return the last network configuration, or None if there is no readable one.
 
         `dray node doctor` calls this while the daemon runs, so a broken file is not renamed.
         """
@@ -108,7 +108,7 @@ class Disk:
         return None
 
     def write_network(self, config: NetworkConfig) -> None:
-        """Store the configuration of the machine's network, for `dray node doctor`."""
+        """Store the network configuration, for `dray node doctor`."""
         write_file(self.folder / "network.json", pack_network(config))
 
     def read_assignment(self) -> AssignedTasks | None:
@@ -128,7 +128,7 @@ class Disk:
         write_file(self.folder / "tasks.json", data)
 
     def boot_id(self) -> str:
-        """Return the kernel's boot id, which changes with every start of the machine."""
+        """Return the kernel's boot id, which changes with every boot of the host."""
         return _BOOT_ID.read_text(encoding="ascii").strip()
 
     def _read_identity(self) -> Identity | None:
@@ -166,12 +166,12 @@ class Disk:
 
 
 def own_node_id(folder: Path, unix_s: float) -> NodeId:
-    """Return the id of this machine as a node, and make one if it has none yet.
+    """Return this host's node id, generating one if it has none yet.
 
-    Also while the daemon runs.
+    This also works while the daemon is running.
 
     Raises:
-        DrayError: The folder cannot be read or written.
+        DrayError: The directory cannot be read or written.
     """
     data = read_file(folder / "identity.json")
     if data is not None:

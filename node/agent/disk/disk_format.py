@@ -1,4 +1,4 @@
-"""Encodes and decodes the files of the node's data folder.
+"""Encodes and decodes the files in the node's data directory.
 
 They are JSON with a format number. Values of `dray.model` are protobuf in base64 inside, so that
 protobuf's compatibility rules apply to them. An unknown format is refused.
@@ -97,15 +97,15 @@ def unpack_identity(data: bytes) -> Identity:
             None if epoch is None else Epoch(int(epoch[0]), int(epoch[1])),
         )
     except _MALFORMED as error:
-        raise _broken("the node's identity", error) from error
+        raise _make_corruption_error("the node's identity", error) from error
 
 
 def pack_config(config: NodeConfig) -> bytes:
     """Encode the node's configuration, which contains the keys of gossip."""
     return _dump(
-        cluster=_text(to_bytes(config.cluster)),
-        record=_text(to_bytes(config.record)),
-        keyring=[_text(to_bytes(key)) for key in config.keyring],
+        cluster=_to_base64(to_bytes(config.cluster)),
+        record=_to_base64(to_bytes(config.record)),
+        keyring=[_to_base64(to_bytes(key)) for key in config.keyring],
         gossip_seeds=[[at.host, at.port] for at in config.gossip_seeds],
         schedulers=[[at.host, at.port] for at in config.schedulers],
         removed_nodes=list(config.removed_nodes),
@@ -122,24 +122,24 @@ def unpack_config(data: bytes) -> NodeConfig:
     fields = _load(data, what)
     try:
         return NodeConfig(
-            from_bytes(_bytes(fields["cluster"]), ClusterRecord),
-            from_bytes(_bytes(fields["record"]), NodeRecord),
-            tuple(from_bytes(_bytes(key), GossipKey) for key in fields["keyring"]),
+            from_bytes(_from_base64(fields["cluster"]), ClusterRecord),
+            from_bytes(_from_base64(fields["record"]), NodeRecord),
+            tuple(from_bytes(_from_base64(key), GossipKey) for key in fields["keyring"]),
             tuple(HostPort(str(host), int(port)) for host, port in fields["gossip_seeds"]),
             tuple(HostPort(str(host), int(port)) for host, port in fields["schedulers"]),
             tuple(NodeId(str(node_id)) for node_id in fields["removed_nodes"]),
         )
     except _MALFORMED as error:
-        raise _broken(what, error) from error
+        raise _make_corruption_error(what, error) from error
 
 
 def pack_network(config: NetworkConfig) -> bytes:
-    """Encode the configuration of the machine's network."""
+    """Encode the node's network configuration."""
     return _dump(**dataclasses.asdict(config))
 
 
 def unpack_network(data: bytes) -> NetworkConfig:
-    """Decode the configuration of the machine's network.
+    """Decode the node's network configuration.
 
     Raises:
         FailedPrecondition: It is malformed, or of a newer version.
@@ -152,14 +152,14 @@ def unpack_network(data: bytes) -> NetworkConfig:
         closed_ports = tuple(int(port) for port in fields.pop("closed_ports", ()))
         return NetworkConfig(**fields, peers=peers, closed_ports=closed_ports)
     except _MALFORMED as error:
-        raise _broken(what, error) from error
+        raise _make_corruption_error(what, error) from error
 
 
 def pack_assignment(assigned: AssignedTasks) -> bytes:
     """Encode the assigned tasks."""
     return _dump(
-        assignment=_text(to_bytes(assigned.assignment)),
-        projects=[_text(to_bytes(parts)) for parts in assigned.projects.values()],
+        assignment=_to_base64(to_bytes(assigned.assignment)),
+        projects=[_to_base64(to_bytes(parts)) for parts in assigned.projects.values()],
     )
 
 
@@ -172,13 +172,13 @@ def unpack_assignment(data: bytes) -> AssignedTasks:
     what = "the node's assignment"
     fields = _load(data, what)
     try:
-        parts = [from_bytes(_bytes(text), ProjectParts) for text in fields["projects"]]
+        parts = [from_bytes(_from_base64(text), ProjectParts) for text in fields["projects"]]
         return AssignedTasks(
-            from_bytes(_bytes(fields["assignment"]), Assignment),
-            {each.project: each for each in parts},
+            from_bytes(_from_base64(fields["assignment"]), Assignment),
+            {project_parts.project: project_parts for project_parts in parts},
         )
     except _MALFORMED as error:
-        raise _broken(what, error) from error
+        raise _make_corruption_error(what, error) from error
 
 
 def pack_task(state: TaskState) -> str:
@@ -208,15 +208,15 @@ def unpack_tasks(data: bytes) -> TaskFile:
     fields = _load(data, what)
     try:
         return TaskFile(
-            tuple(_task_state(each) for each in fields["states"]),
+            tuple(_task_state(task_fields) for task_fields in fields["states"]),
             tuple(TaskId(str(task_id)) for task_id in fields["orphans"]),
             str(fields["boot_id"]),
         )
     except _MALFORMED as error:
-        raise _broken(what, error) from error
+        raise _make_corruption_error(what, error) from error
 
 
-_SAME: Final = (
+_PLAIN_FIELDS: Final = (
     "is_wanted", "attempt", "container_id", "address", "address6", "exit_code", "reason",
     "since_unix_s", "started_unix_s", "image_digest", "failures", "next_attempt_unix_s",
 )  # fmt: skip
@@ -229,7 +229,7 @@ _STORED_AS: Final = {StopCause.IDLE: StopCause.MACHINE}  # what older releases k
 def _task_fields(state: TaskState) -> dict[str, Any]:
     slot, cause = state.slot, state.stop_cause
     return {
-        **{name: getattr(state, name) for name in _SAME},
+        **{name: getattr(state, name) for name in _PLAIN_FIELDS},
         "task_id": state.task_id,
         "slot": [slot.project, slot.service, slot.slot],
         "state": state.state.name,
@@ -258,7 +258,7 @@ def _task_state(fields: Mapping[str, Any]) -> TaskState:
         restarts_total=int(fields.get("restarts_total") or 0),
         short_runs_s=tuple(float(ran_s) for ran_s in fields.get("short_runs_s") or ()),
     )
-    return replace(base, **{name: fields[name] for name in _SAME})
+    return replace(base, **{name: fields[name] for name in _PLAIN_FIELDS})
 
 
 _SEPARATORS: Final = (",", ":")
@@ -273,7 +273,7 @@ def _load(data: bytes, what: str) -> dict[str, Any]:
     try:
         fields = json.loads(data)
     except ValueError as error:
-        raise _broken(what, error) from error
+        raise _make_corruption_error(what, error) from error
     if not isinstance(fields, dict) or fields.get("format") != FORMAT:
         raise FailedPrecondition(
             f"{what} on the disk does not have format {FORMAT}",
@@ -282,16 +282,16 @@ def _load(data: bytes, what: str) -> dict[str, Any]:
     return fields
 
 
-def _broken(what: str, error: Exception) -> FailedPrecondition:
+def _make_corruption_error(what: str, error: Exception) -> FailedPrecondition:
     return FailedPrecondition(
         f"{what} on the disk cannot be read: {error}",
         hint="restore the node's data folder, or remove it to join as a new node",
     )
 
 
-def _text(data: bytes) -> str:
+def _to_base64(data: bytes) -> str:
     return base64.b64encode(data).decode("ascii")
 
 
-def _bytes(text: Any) -> bytes:
+def _from_base64(text: Any) -> bytes:
     return base64.b64decode(text, validate=True)

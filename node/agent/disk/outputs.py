@@ -1,6 +1,6 @@
-"""Keeps what the last runs of jobs wrote, after their containers are gone.
+"""Retains the logs of recent job runs on disk after their containers are removed.
 
-One file per container, in the node's data folder: `PROJECT~SERVICE~SLOT~ATTEMPT~TASK`.
+There is one file per container in the node's data directory: `PROJECT~SERVICE~SLOT~ATTEMPT~TASK`.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ TRUNCATED: Final = (
     b"dray: earlier output is missing: the last 20,000 lines or 1 MiB of a job are kept"
 )
 _STREAMS: Final = {LogStream.STDOUT: LineStream.STDOUT, LogStream.STDERR: LineStream.STDERR}
-_BACK: Final = {line: chunk for chunk, line in _STREAMS.items()}
+_LOG_STREAMS: Final = {line: chunk for chunk, line in _STREAMS.items()}
 
 
 @dataclass(frozen=True, slots=True)
 class KeptOutput:
-    """What one container of a job wrote; its file was written when the container was removed."""
+    """The retained log of one job container, written when the container was removed."""
 
     path: Path
     slot: SlotKey
@@ -52,17 +52,18 @@ class KeptOutput:
 
 
 class Outputs:
-    """The outputs that the node keeps."""
+    """The job logs that the node retains."""
 
     def __init__(self, folder: Path, runtime: Runtime) -> None:
-        """Set the folder; it is made with the first file."""
-        self._folder = folder
+        """Set the directory; it is created with the first file."""
+        self._directory = folder
         self._runtime = runtime
 
     async def keep(self, slot: SlotKey, task_id: TaskId, attempt: int, container_id: str) -> None:
-        """Copy the end of a container's output. What cannot be read or written is not kept.
+        """Save the tail of a container's log, on a best-effort basis.
 
-        The container goes in any case. While the engine is away it stays, and this is called again.
+        The container is removed either way. While the engine is down it stays, and this is called
+        again.
         """
         lines: deque[LogLine] = deque()
         size_bytes, is_truncated = len(TRUNCATED) + LINE_BYTES, False
@@ -71,15 +72,17 @@ class Outputs:
                 asyncio.timeout(READ_WITHIN_S),
                 self._runtime.logs(container_id, LogQuery(tail_lines=LINES_MAX + 1)) as chunks,
             ):
-                async for each in chunks:
-                    stream = _STREAMS[each.stream]
-                    line = LogLine(task_id, None, 0, each.unix_ns, stream, each.data, each.partial)
+                async for chunk in chunks:
+                    stream = _STREAMS[chunk.stream]
+                    line = LogLine(
+                        task_id, None, 0, chunk.unix_ns, stream, chunk.data, chunk.partial
+                    )
                     lines.append(line)
-                    size_bytes += len(each.data) + LINE_BYTES
+                    size_bytes += len(chunk.data) + LINE_BYTES
                     while size_bytes > KEPT_BYTES_MAX or len(lines) > LINES_MAX:
                         size_bytes -= len(lines.popleft().line) + LINE_BYTES
                         is_truncated = True
-        if is_truncated:  # a reader that has come past the gap does not get this line
+        if is_truncated:  # a reader that resumes after the gap does not get this line
             unix_ns = lines[0].unix_ns - 1
             lines.appendleft(LogLine(task_id, None, 0, unix_ns, LineStream.STDERR, TRUNCATED))
         if lines:
@@ -87,14 +90,14 @@ class Outputs:
             await asyncio.to_thread(self._write, "~".join(parts), tuple(lines))
 
     async def found(self) -> list[KeptOutput]:
-        """Return all that is kept."""
+        """Return all retained logs."""
         return await asyncio.to_thread(self._found)
 
     async def logs(self, kept: KeptOutput, query: LogQuery) -> AsyncGenerator[LogChunk, None]:
         """Read a kept output as `Runtime.logs` reads a container's."""
         for line in await asyncio.to_thread(self._read, kept, query):
             assert line.stream is not None
-            yield LogChunk(_BACK[line.stream], line.unix_ns, line.line, line.is_partial)
+            yield LogChunk(_LOG_STREAMS[line.stream], line.unix_ns, line.line, line.is_partial)
 
     def _read(self, kept: KeptOutput, query: LogQuery) -> list[LogLine]:
         lines: Iterable[LogLine] = ()
@@ -111,35 +114,35 @@ class Outputs:
 
     def _write(self, name: str, lines: tuple[LogLine, ...]) -> None:
         with contextlib.suppress(DrayError):  # a full disk: the task's end matters more
-            make_folder(self._folder)
-            write_file(self._folder / name, log_lines_to_bytes(lines))
+            make_folder(self._directory)
+            write_file(self._directory / name, log_lines_to_bytes(lines))
         self._drop_oldest()
 
     def _drop_oldest(self) -> None:
         """Remove what is beyond the limits."""
         counts: Counter[tuple[str, str]] = Counter()
         size_bytes = 0
-        found = sorted(self._found(), key=lambda each: each.written_unix_s, reverse=True)
-        for number, kept in enumerate(found, start=1):
+        newest_first = sorted(self._found(), key=lambda output: output.written_unix_s, reverse=True)
+        for number, kept in enumerate(newest_first, start=1):
             job = (kept.slot.project, job_of_run(kept.slot.service) or kept.slot.service)
             counts[job] += 1
             size_bytes += kept.size_bytes
-            is_room = size_bytes <= ALL_BYTES_MAX and number <= ALL_MAX
-            if counts[job] > KEPT_OF_JOB_MAX or not is_room:
+            fits = size_bytes <= ALL_BYTES_MAX and number <= ALL_MAX
+            if counts[job] > KEPT_OF_JOB_MAX or not fits:
                 with contextlib.suppress(OSError):
                     kept.path.unlink()
 
     def _found(self) -> list[KeptOutput]:
-        found = []
+        outputs = []
         with contextlib.suppress(OSError):  # the folder is not there yet
-            for entry in os.scandir(self._folder):
+            for entry in os.scandir(self._directory):
                 parts = entry.name.split("~")
                 if len(parts) != 5 or not is_id(parts[4]):  # half written
                     continue
                 project, service, slot, attempt, task_id = parts
                 with contextlib.suppress(FileNotFoundError):  # dropped meanwhile
                     stat = entry.stat()
-                    found.append(
+                    outputs.append(
                         KeptOutput(
                             Path(entry),
                             SlotKey(project, service, int(slot)),
@@ -149,4 +152,4 @@ class Outputs:
                             stat.st_size,
                         )
                     )
-        return found
+        return outputs

@@ -1,1 +1,1 @@
-"""The node's stream to the leader: who it finds, what it says, what it is told."""
+"""The node's gRPC session with the leader: assignments, status reports and relayed requests."""

@@ -1,4 +1,4 @@
-"""Receives the image of a task from another node, by way of the leader."""
+"""Downloads a task's image from another node, relayed through the leader."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pulls an image to the node before a task needs it, as `dray up` requests it by a relay."""
+"""Pre-pulls an image on the node and streams the progress, at the request of `dray up`."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ __all__ = ["fetched"]
 
 TOLD_EVERY_S: Final = 1.0
 
-_FOR_GOOD: Final[dict[Refusal, type[DrayError]]] = {
+_PERMANENT_ERRORS: Final[dict[Refusal, type[DrayError]]] = {
     Refusal.IMAGE_NOT_FOUND: NotFound,
     Refusal.IMAGE_DENIED: PermissionDenied,
 }
-"""Errors of every node, until the user corrects the name or the credentials."""
+"""Permanent errors: every node gets them until the user fixes the name or credentials."""
 
 
 async def fetched(runtime: Runtime, image: ImageFetch) -> AsyncGenerator[PullProgress, None]:
@@ -41,23 +41,23 @@ async def fetched(runtime: Runtime, image: ImageFetch) -> AsyncGenerator[PullPro
         PermissionDenied: The registry wants other credentials.
         DrayError: It cannot be pulled now; `context` as above, unless only this node is concerned.
     """
-    credentials = _credentials(image)
+    credentials = _parse_credentials(image)
     newest: list[PullProgress] = []
-    news = asyncio.Event()
+    changed = asyncio.Event()
 
     def note(progress: PullProgress) -> None:
         newest[:] = [progress]
-        news.set()
+        changed.set()
 
     options = ImageOptions(image.reference, image.platform)
     pulling: asyncio.Task[Pulled | Refused] = asyncio.create_task(
         runtime.pull(options, credentials=credentials, progress=note), name="fetch"
     )
-    pulling.add_done_callback(lambda _: news.set())
+    pulling.add_done_callback(lambda _: changed.set())
     try:
         while not pulling.done():
-            await news.wait()
-            news.clear()
+            await changed.wait()
+            changed.clear()
             if newest:
                 yield newest.pop()
                 await asyncio.wait({pulling}, timeout=TOLD_EVERY_S)
@@ -66,20 +66,20 @@ async def fetched(runtime: Runtime, image: ImageFetch) -> AsyncGenerator[PullPro
         pulling.cancel()
         await asyncio.wait({pulling})
     if isinstance(outcome, Refused):
-        raise _error(image, outcome)
+        raise _make_pull_error(image, outcome)
 
 
-def _credentials(image: ImageFetch) -> RegistryCredentials | None:
+def _parse_credentials(image: ImageFetch) -> RegistryCredentials | None:
     if not image.auth:
         return None
-    found = credentials_in(image.auth, registry_of(image.reference))
-    if isinstance(found, Refused):
-        raise _error(image, found)
-    return found
+    login = credentials_in(image.auth, registry_of(image.reference))
+    if isinstance(login, Refused):
+        raise _make_pull_error(image, login)
+    return login
 
 
-def _error(image: ImageFetch, refused: Refused) -> DrayError:
-    kind = _FOR_GOOD.get(refused.refusal, FailedPrecondition)
+def _make_pull_error(image: ImageFetch, refused: Refused) -> DrayError:
+    kind = _PERMANENT_ERRORS.get(refused.refusal, FailedPrecondition)
     kind = Unavailable if refused.retryable else kind
     is_elsewhere = refused.refusal is Refusal.WRONG_PLATFORM  # another node may run it
     return kind(refused.message, context={} if is_elsewhere else {"image": image.reference})

@@ -1,4 +1,4 @@
-"""Answers the leader's questions about images: their digests, and their content for other nodes."""
+"""Resolves image digests for the leader, and exports local images for other nodes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LOOKUPS_AT_ONCE: Final = 8
 
 
 async def inspect_images(runtime: Runtime, query: ImageQuery) -> AsyncGenerator[ImageInfo, None]:
-    """Yield what is found about each image, so that a slow registry holds up no other."""
+    """Yield each image's information when ready, so a slow registry delays no other."""
     slots = asyncio.Semaphore(LOOKUPS_AT_ONCE)
 
     async def inspect(index: int, lookup: ImageLookup) -> ImageInfo:

@@ -1,12 +1,12 @@
-"""Finds the next leader while the last one's host is silent, long before the stream ends.
+"""Speeds up leader failover when gossip finds the current leader's host unreachable.
 
-A machine without power ends no connection: a node's stream to it lasts another 5 to 7 s. Gossip
-knows sooner. So a node tells the other schedulers what its probes found, and they elect a new
-leader when others say the same. It keeps its stream until one of them names another leader: a few
-lost packets are no reason to give it up.
+A host that loses power closes no connection, so a node's stream to it lasts another 5 to 7 s.
+Gossip notices sooner. So the node reports its probe results to the other schedulers, which elect a
+new leader when other nodes agree. The node keeps its stream until a scheduler names another leader:
+a few lost packets are no reason to drop it.
 
-Only a host that falls silent tells something. One that was silent when the stream began has its
-gossip behind a firewall, perhaps like those of all schedulers: elections would never end.
+Only a host that *becomes* unreachable counts. One that already was when the stream began has its
+gossip port behind a firewall, perhaps like all schedulers, and elections would never end.
 """
 
 from __future__ import annotations
@@ -23,28 +23,30 @@ from dray.tasks import first_of
 
 __all__ = ["is_silent", "next_leader"]
 
-LOOK_PAUSE_S: Final = 0.1  # changes of the view within this time are one look
+LOOK_PAUSE_S: Final = 0.1  # view changes within this time are checked together
 ASK_AGAIN: Final = Backoff(first_s=0.25, max_s=8.0)  # after each round of the schedulers
 
 
 def is_silent(discovery: Discovery, host: str) -> bool:
-    """Return whether nothing comes back from the machine at an address.
+    """Return whether the host at an address responds to nothing at all.
 
-    That is what this node's own probes found, or what made the others declare it dead. Who is cut
-    off itself cannot tell. Who is alive again has answered somebody: a finding from before, which
-    stays until this node's turn to probe comes again, is no reason.
+    Uses this node's own probe result or, without one, the reason for which peers declared it dead.
+    A node that is cut off itself cannot tell. A member that is alive again has responded to some
+    node, so an older local result, which stays until this node probes it again, is ignored.
     """
     members = discovery.view().members()
-    member = next((each for each in members if each.address == host), None)
+    member = next((candidate for candidate in members if candidate.address == host), None)
     if member is None or member.state is MemberState.ALIVE:
         return False
-    own = next((each for each in discovery.evidence() if each.target == member.node_id), None)
-    if own is None:
-        return _is_told_silent(member)
-    return own.reach is ReachKind.SILENT and not own.cut_off
+    local_report = next(
+        (report for report in discovery.evidence() if report.target == member.node_id), None
+    )
+    if local_report is None:
+        return _is_reported_silent(member)
+    return local_report.reach is ReachKind.SILENT and not local_report.cut_off
 
 
-def _is_told_silent(member: Member) -> bool:
+def _is_reported_silent(member: Member) -> bool:
     return member.state is MemberState.DEAD and member.heard_reach is ReachKind.SILENT
 
 
@@ -65,8 +67,8 @@ async def next_leader(
         clock: Waits.
     """
     while True:
-        await _until(discovery, leader.host, clock, is_quiet=False)
-        await _until(discovery, leader.host, clock, is_quiet=True)
+        await _wait_for_silence(discovery, leader.host, clock, is_quiet=False)
+        await _wait_for_silence(discovery, leader.host, clock, is_quiet=True)
         rounds = 0
         while is_silent(discovery, leader.host):
             for address in schedulers():
@@ -78,11 +80,13 @@ async def next_leader(
             await clock.sleep(ASK_AGAIN.step_s(rounds))
 
 
-async def _until(discovery: Discovery, host: str, clock: Clock, *, is_quiet: bool) -> None:
-    """Wait until a machine is silent, or until it is not."""
+async def _wait_for_silence(
+    discovery: Discovery, host: str, clock: Clock, *, is_quiet: bool
+) -> None:
+    """Wait until `is_silent` for a host equals `is_quiet`."""
     view = number = -1
     while is_silent(discovery, host) is not is_quiet:
-        found = await first_of(discovery.wait_view(view), discovery.wait_evidence(number))
-        view = found[0].sequence if 0 in found else view
-        number = found.get(1, number)
+        results = await first_of(discovery.wait_view(view), discovery.wait_evidence(number))
+        view = results[0].sequence if 0 in results else view
+        number = results.get(1, number)
         await clock.sleep(LOOK_PAUSE_S)

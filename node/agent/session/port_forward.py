@@ -1,7 +1,7 @@
-"""Connects to a TCP port of a container, from within the container's own network.
+"""Connects to a container's TCP port from inside its network namespace, for port forwarding.
 
-So a program that listens on 127.0.0.1 alone is reached as well, and which networks may reach each
-other plays no part: whoever may connect may also run commands in the container.
+This also reaches a program that listens only on 127.0.0.1. Network isolation does not apply,
+because a user who may forward a port may also run commands in the container.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from dray.node.runtime.process_end import open_process
 __all__ = ["connection"]
 
 CONNECT_S: Final = 5.0
-_NETWORK: Final = 0x4000_0000  # CLONE_NEWNET of setns(2)
+_CLONE_NEWNET: Final = 0x4000_0000  # CLONE_NEWNET of setns(2)
 _LOCAL: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 
 
@@ -35,7 +35,7 @@ async def connection(
     Raises:
         FailedPrecondition: Nothing listens there.
     """
-    reader, writer = await asyncio.open_connection(sock=await _connected(container, port))
+    reader, writer = await asyncio.open_connection(sock=await _connect_socket(container, port))
     try:
         yield reader, writer
     finally:
@@ -44,47 +44,49 @@ async def connection(
             await writer.wait_closed()
 
 
-async def _connected(container: Container, port: int) -> socket.socket:
-    places = list(_LOCAL)
+async def _connect_socket(container: Container, port: int) -> socket.socket:
+    candidates = list(_LOCAL)
     if container.ipv4_address:
-        places.append((socket.AF_INET, container.ipv4_address))
+        candidates.append((socket.AF_INET, container.ipv4_address))
     problem = "the network of the container cannot be entered"
-    for family, address in places:
-        made = await _socket(container, family)
-        if made is None:
+    for family, address in candidates:
+        sock = await _open_in_namespace(container, family)
+        if sock is None:
             if address != container.ipv4_address:
                 continue
-            made = socket.socket(family, socket.SOCK_STREAM)  # reachable from the node as well
-        made.setblocking(False)
+            sock = socket.socket(family, socket.SOCK_STREAM)  # reachable from the node as well
+        sock.setblocking(False)
         try:
             async with asyncio.timeout(CONNECT_S):
-                await asyncio.get_running_loop().sock_connect(made, (address, port))
+                await asyncio.get_running_loop().sock_connect(sock, (address, port))
         except (OSError, TimeoutError) as error:
-            made.close()
+            sock.close()
             problem = os.strerror(error.errno) if error.errno else "it does not answer"
         else:
-            return made
+            return sock
     raise FailedPrecondition(
         f"cannot connect to port {port} of the container: {problem}",
         hint="check which port its program listens on",
     )
 
 
-async def _socket(container: Container, family: socket.AddressFamily) -> socket.socket | None:
-    """Return a socket in a container's network; None: that cannot be entered.
+async def _open_in_namespace(
+    container: Container, family: socket.AddressFamily
+) -> socket.socket | None:
+    """Return a socket in a container's network namespace, or None if it cannot be entered.
 
-    A thread of its own enters it, and ends: one of a pool would carry others' work there.
+    A throwaway thread enters the namespace; a pooled thread would run other work in it.
     """
     thread = ThreadPoolExecutor(1)
     try:
         return await asyncio.get_running_loop().run_in_executor(
-            thread, _socket_of, container.pid, container.container_id, family
+            thread, _enter_and_open, container.pid, container.container_id, family
         )
     finally:
         thread.shutdown(wait=False)
 
 
-def _socket_of(
+def _enter_and_open(
     process_id: int, container_id: str, family: socket.AddressFamily
 ) -> socket.socket | None:
     process = open_process(process_id, container_id)
@@ -93,13 +95,13 @@ def _socket_of(
     try:
         network = os.open(f"/proc/{process_id}/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         try:
-            if ctypes.CDLL(None, use_errno=True).setns(network, _NETWORK):
+            if ctypes.CDLL(None, use_errno=True).setns(network, _CLONE_NEWNET):
                 return None
         finally:
             os.close(network)
-        made = socket.socket(family, socket.SOCK_STREAM)
+        sock = socket.socket(family, socket.SOCK_STREAM)
     except OSError:
         return None
     finally:
         os.close(process)
-    return made
+    return sock

@@ -1,4 +1,4 @@
-"""What users do with images and volumes of the node's engine."""
+"""Serves users' requests to list and remove the engine's images, volumes and build cache."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ITEMS_MAX: Final = 1_000  # of each kind in one message
 
 
 def parts_of(found: StorageAnswer) -> Iterator[StorageAnswer]:
-    """Yield what an engine stores in parts that fit a message; at least one."""
+    """Split a storage listing into parts that each fit a message; yields at least one."""
     cache_bytes = found.build_cache_bytes
     for first in range(0, max(len(found.images), len(found.volumes), 1), ITEMS_MAX):
         part = slice(first, first + ITEMS_MAX)
@@ -22,7 +22,7 @@ def parts_of(found: StorageAnswer) -> Iterator[StorageAnswer]:
 
 
 async def removed(runtime: Runtime, removal: StorageRemoval) -> AsyncIterator[StorageRemoved]:
-    """Remove all that is named; yield what became of each."""
+    """Remove the named images and volumes, and yield the result for each."""
     for names, remove in (
         (removal.images, runtime.remove_image),
         (removal.volumes, runtime.remove_volume),

@@ -1,9 +1,8 @@
-"""Finds the leader and keeps the node's stream to it.
+"""Finds the leader and maintains the node's gRPC stream to it.
 
-The node asks one scheduler after another; one that does not lead names the leader. With the leader
-it exchanges Hello and Welcome, then sends reports and receives assignments until the stream ends.
-The end of a stream changes nothing on the node: containers keep running, and it looks for the
-leader again.
+The node tries the schedulers in turn; a follower redirects it to the leader. It exchanges Hello and
+Welcome with the leader, then sends reports and receives assignments until the stream closes. That
+changes nothing on the node: containers keep running, and the node looks for the leader again.
 """
 
 from __future__ import annotations
@@ -78,12 +77,12 @@ from dray.tls import client_channel
 __all__ = ["GOODBYE_WAIT_S", "Session", "SessionParts", "SessionSettings"]
 
 MIN_VERSION: Final = "0.0.1"  # oldest version of dray that this node can work with
-CONNECT_WITHIN_S: Final = 5.0  # limit for the answer to a Hello
-SILENT_WITHIN_S: Final = 2.0  # the same of a scheduler whose host is silent
+CONNECT_WITHIN_S: Final = 5.0  # for the response to a Hello
+SILENT_WITHIN_S: Final = 2.0  # the same if gossip cannot reach the scheduler's host
 WRITE_WITHIN_S: Final = 30.0  # a leader that does not read for this long is disconnected
 CONTENT_WITHIN_S: Final = 10.0
-UNSAVED_AGAIN_S: Final = 2.0  # pause before an assignment that could not be saved is tried again
-LEADER_WAIT_S: Final = 10.0  # a machine's restart waits this long for a leader, to announce it
+UNSAVED_AGAIN_S: Final = 2.0  # before retrying an assignment that could not be saved
+LEADER_WAIT_S: Final = 10.0  # how long a host reboot waits for a leader to announce itself to
 LEADER_LOOK_S: Final = 0.1
 GOODBYE_WAIT_S: Final = 2.0  # limit for the leader to end the stream after a goodbye
 ADDRESSES_MAX: Final = 32
@@ -103,10 +102,10 @@ class SessionSettings:
 
     Attributes:
         schedulers: Their addresses; a leader may name more.
-        certificate: What is shown to them, or None for plain text.
-        insecure: Allow plain text beyond this machine.
-        etcd_data: Data directory of a managed etcd on this host. If that is superseded, it names
-            a scheduler that this node may not know.
+        certificate: The node's client certificate, or None for plain text.
+        insecure: Allow plain text beyond this host.
+        etcd_data: Data directory of a managed etcd on this host. If that is superseded, it names a
+            scheduler that this node may not know.
     """
 
     schedulers: tuple[HostPort, ...]
@@ -128,14 +127,14 @@ class SessionParts:
     rng: random.Random
     log: Logger
     info: Callable[[int], NodeInfo]
-    """Returns what the node reports about itself, given its life."""
+    """Returns the node's description for a Hello, given its boot number."""
     configured: Callable[[NodeConfig], Awaitable[None]]
     """Called with each new configuration, before any assignment is accepted."""
     open_relay: OpenRelay
     rejoin: Callable[[Rejoin], Awaitable[None]]
-    """Called when the cluster gets certificates: lets this machine into it again."""
+    """Called when the cluster switches to mTLS; rejoins this node."""
     tell_proxy: Callable[[IngressConfig], None]
-    """Called with what this machine's proxy is to do."""
+    """Called with the ingress configuration for this node's proxy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +147,7 @@ class Connection:
 
 
 @dataclass(frozen=True, slots=True)
-class _Ended:
+class _Disconnect:
     """How a connection ended: the next address (None: from the list) and pause (None: back-off)."""
 
     next: HostPort | None = None
@@ -181,7 +180,7 @@ class Session:
         self.config = config
         self.connection: Connection | None = None
         self.authorities: tuple[str, ...] = ()
-        """Ids of the authorities that the cluster trusts, the one that signs first."""
+        """Ids of the cluster's trusted CAs, the signing one first."""
         self.clock_check = ClockCheck()
         self.is_id_taken = False
         """Whether the leader's last response was that another daemon has this node's id."""
@@ -192,7 +191,7 @@ class Session:
         self._is_joining = False
         self._is_leaving = False
         self._is_removed = False
-        self._has_given_up = False
+        self._has_reset_id = False
         self._goodbye = GoodbyeKind.RESTART
         self._missed: tuple[Epoch, StoreRevision] | None = None
         self._unsaved: AssignmentPush | None = None
@@ -212,12 +211,14 @@ class Session:
         turn = hops = failures = 0
         while True:
             addresses = self.addresses()
-            if failures and (successor := await self._successor()) is not None:
+            if failures and (successor := await self._find_successor()) is not None:
                 addresses = tuple(dict.fromkeys((*addresses, successor)))
-            answering = [each for each in addresses if not self._is_silent(each)] or addresses
-            address = hint or answering[turn % len(answering)]
+            reachable = [
+                candidate for candidate in addresses if not self._is_silent(candidate)
+            ] or addresses
+            address = hint or reachable[turn % len(reachable)]
             turn += 1
-            ended = await self._try(address)
+            ended = await self._connect(address)
             if self._is_joining and self.config is not None:
                 return
             if self._is_leaving:
@@ -241,7 +242,7 @@ class Session:
         known = self.config.schedulers if self.config is not None else ()
         return tuple(dict.fromkeys((*self._settings.schedulers, *known)))[:ADDRESSES_MAX]
 
-    async def _successor(self) -> HostPort | None:
+    async def _find_successor(self) -> HostPort | None:
         """Return the scheduler that has superseded this host's own; None: there is none."""
         if self._settings.etcd_data is None:
             return None
@@ -251,34 +252,34 @@ class Session:
     def _is_silent(self, address: HostPort) -> bool:
         return is_silent(self._parts.discovery, address.host)
 
-    async def _try(self, address: HostPort) -> _Ended:
+    async def _connect(self, address: HostPort) -> _Disconnect:
         """Connect to one scheduler until its stream ends."""
         certificate = self._settings.certificate
         tls = None if certificate is None else await certificate.current()
         channel = client_channel(address, tls, insecure=self._settings.insecure)
         try:
-            return await self._speak(address, channel)
+            return await self._handshake(address, channel)
         except grpc.aio.AioRpcError as error:
-            return _Ended(reason=f"{error.code().name}: {error.details()}")
+            return _Disconnect(reason=f"{error.code().name}: {error.details()}")
         except TimeoutError:
-            return _Ended(reason="it does not answer")
+            return _Disconnect(reason="it does not answer")
         except asyncio.CancelledError:
             await self._say_goodbye()
             raise
         except InvalidRequest as error:
-            return _Ended(
+            return _Disconnect(
                 reason=f"it sent a message that this version does not understand: {error}"
             )
         except DrayError as error:
             if not error.retryable:
                 raise
-            return _Ended(reason=str(error))
+            return _Disconnect(reason=str(error))
         finally:
             self._call = None
             await self._end_calls()
             await channel.close(0.0)
 
-    async def _speak(self, address: HostPort, channel: grpc.aio.Channel) -> _Ended:
+    async def _handshake(self, address: HostPort, channel: grpc.aio.Channel) -> _Disconnect:
         stub = node_pb2_grpc.NodeServiceStub(channel)
         hello = self._hello()
         self._call = stub.Session()
@@ -290,24 +291,26 @@ class Session:
             await self._send(hello)
             response = await self._read()
         if response is grpc.aio.EOF:
-            return _Ended(reason="it closed the stream at once")
+            return _Disconnect(reason="it closed the stream at once")
         at_s = self._parts.clock.monotonic_s()
         self.clock_check.heard(response.sent_unix_s, at_s, asked_at_s)
         message = DOWN.from_proto(response)
         if isinstance(message, NotLeader):
-            return self._redirected(message)
+            return self._on_redirect(message)
         if isinstance(message, Refused):
-            return await self._refused(message)
+            return await self._on_refused(message)
         if not isinstance(message, Welcome):
             kind = response.WhichOneof("message")
             raise PeerMisbehaved(f"its first message is {kind}", retryable=True)
-        epoch = self._checked_epoch(response)
-        await self._welcomed(address, message, ClusterId(id_text(response.cluster_id)), epoch)
+        epoch = self._check_epoch(response)
+        await self._on_welcome(address, message, ClusterId(id_text(response.cluster_id)), epoch)
         self.connection = Connection(address, channel, epoch)
-        self._parts.log.info("connected to the leader", address=str(address), epoch=_text(epoch))
+        self._parts.log.info(
+            "connected to the leader", address=str(address), epoch=_format_epoch(epoch)
+        )
         if self._is_joining:
-            return _Ended(reason="joined")
-        return await self._converse(address, epoch)
+            return _Disconnect(reason="joined")
+        return await self._run_stream(address, epoch)
 
     def _hello(self) -> Hello:
         held = None if self._agent.assigned is None else self._agent.assigned.assignment
@@ -331,18 +334,20 @@ class Session:
     def _evidence_of(self, node_id: NodeId | None, address: HostPort) -> WitnessEvidence | None:
         """Return what this node's probes found about the leader's host, by id or address."""
         discovery = self._parts.discovery
-        at_address = (each for each in discovery.view().members() if each.address == address.host)
+        at_address = (
+            member for member in discovery.view().members() if member.address == address.host
+        )
         target = node_id or next((member.node_id for member in at_address), None)
-        return next((each for each in discovery.evidence() if each.target == target), None)
+        return next((report for report in discovery.evidence() if report.target == target), None)
 
-    def _redirected(self, message: NotLeader) -> _Ended:
+    def _on_redirect(self, message: NotLeader) -> _Disconnect:
         if message.leader is None:
             wait_s = self._parts.rng.uniform(0.5, 1.0)
-            return _Ended(wait_s=wait_s, reason="there is no leader at the moment")
+            return _Disconnect(wait_s=wait_s, reason="there is no leader at the moment")
         _check_addresses(message.leader)
-        return _Ended(next=message.leader, reason="another scheduler leads")
+        return _Disconnect(next=message.leader, reason="another scheduler leads")
 
-    async def _refused(self, message: Refused) -> _Ended:
+    async def _on_refused(self, message: Refused) -> _Disconnect:
         name = message.reason.name.lower()
         self.is_id_taken = message.reason is RefusedReason.CLONE
         clone = {FaultKind.CLONE: message.message} if self.is_id_taken else {}
@@ -352,39 +357,39 @@ class Session:
         if message.reason is RefusedReason.REMOVED:
             if self._is_removed:
                 await self.end_all()
-                await self._give_up_id()
+                await self._reset_node_id()
             else:  # the first time the scheduler may not have the newest entries yet
                 self._is_removed, wait_s = True, REMOVED_AGAIN_S
-        return _Ended(wait_s=wait_s, reason=name)
+        return _Disconnect(wait_s=wait_s, reason=name)
 
     async def end_all(self) -> None:
-        """End all tasks: this node was removed or is a copy, and the cluster runs them elsewhere.
+        """Stop all tasks: this node was removed or is a clone, and they run elsewhere.
 
-        It also keeps no certificate's key.
+        The proxy's certificates and keys are dropped too.
         """
         self._parts.tell_proxy(IngressConfig())
         assigned = self._agent.assigned
         if assigned is not None and assigned.assignment.tasks:
             await self._agent.take(replace(assigned.assignment, tasks=(), specs=()), ())
 
-    async def _give_up_id(self) -> None:
-        """Make the machine a new node at the next start of its daemon; once.
+    async def _reset_node_id(self) -> None:
+        """Give this host a new node id for the next start of its daemon; only once.
 
-        Gossip never takes back the id of a removed node. Where machines join with a token nothing
-        else is needed: `dray join` asks for a certificate for the new id. Elsewhere the data folder
-        is emptied by hand, since the node would return by itself.
+        Gossip never readmits the id of a removed node. If nodes join with a token, nothing else is
+        needed: `dray join` requests a certificate for the new id. Otherwise an operator must empty
+        the data directory, since the node would rejoin by itself.
         """
         certificate = self._settings.certificate
-        if self._has_given_up or certificate is None:
+        if self._has_reset_id or certificate is None:
             return
         if (await certificate.current()).server_name:
             new = Identity(NodeId(RandomIds(secrets.randbits).new()), 0)
             await asyncio.to_thread(self._parts.disk.write_identity, new)
-        self._has_given_up = True
+        self._has_reset_id = True
 
     # ---- with the leader -------------------------------------------------------------------------
 
-    def _checked_epoch(self, response: node_pb2.SessionResponse) -> Epoch:
+    def _check_epoch(self, response: node_pb2.SessionResponse) -> Epoch:
         """Return the leader's epoch; raise if it is another cluster's or below one already seen."""
         cluster_id = ClusterId(id_text(response.cluster_id))
         if self.identity.cluster_id not in (None, cluster_id):
@@ -392,21 +397,22 @@ class Session:
         epoch = from_proto(response.epoch, Epoch, name="epoch")
         if self.identity.epoch is not None and epoch < self.identity.epoch:
             raise PeerMisbehaved(
-                f"its epoch {_text(epoch)} is below {_text(self.identity.epoch)}", retryable=True
+                f"its epoch {_format_epoch(epoch)} is below {_format_epoch(self.identity.epoch)}",
+                retryable=True,
             )
         return epoch
 
-    async def _welcomed(
+    async def _on_welcome(
         self, address: HostPort, welcome: Welcome, cluster_id: ClusterId, epoch: Epoch
     ) -> None:
-        """Save what the leader says about the cluster and this node, then apply it."""
-        config = _config(welcome.cluster, welcome.config)
+        """Save and apply the cluster and node configuration in the leader's Welcome."""
+        config = _to_node_config(welcome.cluster, welcome.config)
         self.authorities = welcome.config.authorities
-        await self._keep_config(_with_seeds(config, self.config))
+        await self._store_config(_with_seeds(config, self.config))
         identity = replace(self.identity, cluster_id=cluster_id, epoch=epoch)
         if identity != self.identity:
             is_new = self.identity.cluster_id is None
-            await self._kept(is_new, self._parts.disk.write_identity, identity)
+            await self._persist(is_new, self._parts.disk.write_identity, identity)
             self.identity = identity
         self._last_leader = (welcome.leader_node_id, address, epoch)
         self._is_removed = self.is_id_taken = False
@@ -416,55 +422,55 @@ class Session:
         self._agent.new_stream()
         self._agent.join(cluster_id)
 
-    async def _converse(self, address: HostPort, epoch: Epoch) -> _Ended:
+    async def _run_stream(self, address: HostPort, epoch: Epoch) -> _Disconnect:
         """Report and listen until the stream ends, or its leader is dead and there is another."""
         reporting = asyncio.create_task(self._parts.reports.run(self._send), name="reports")
         discovery, clock = self._parts.discovery, self._parts.clock
-        looking = asyncio.create_task(
-            next_leader(address, self.addresses, self._who_leads, discovery, clock)
+        failover = asyncio.create_task(
+            next_leader(address, self.addresses, self._ask_for_leader, discovery, clock)
         )
         try:
             while True:
                 reading = self._begin_read()
                 await asyncio.wait(
-                    {reading, reporting, looking},
+                    {reading, reporting, failover},
                     timeout=None if self._unsaved is None else UNSAVED_AGAIN_S,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
-                if looking.done() and not reading.done():
-                    return _Ended(next=looking.result(), reason="its host is silent")
+                if failover.done() and not reading.done():
+                    return _Disconnect(next=failover.result(), reason="its host is silent")
                 if reporting.done() and not reading.done():
-                    return _Ended(reason=_why(reporting))
+                    return _Disconnect(reason=_why(reporting))
                 if self._unsaved is not None and not reading.done():
-                    await self._assigned(self._unsaved)
+                    await self._on_assignment(self._unsaved)
                     continue
                 response = await self._read()
                 if response is grpc.aio.EOF:
-                    return _Ended(reason="it closed the stream")
+                    return _Disconnect(reason="it closed the stream")
                 self.clock_check.heard(response.sent_unix_s, self._parts.clock.monotonic_s())
-                # The purpose of a relay is read there: its user is told when it is malformed.
+                # The relay handler decodes the purpose, so that its user learns if it is malformed.
                 is_relay = response.HasField("open_relay")
                 message = None if is_relay else DOWN.from_proto(response)
                 if isinstance(message, NotLeader):
-                    return self._redirected(message)
+                    return self._on_redirect(message)
                 if isinstance(message, Refused):
-                    return await self._refused(message)
+                    return await self._on_refused(message)
                 if isinstance(message, Resync):
-                    await _cancelled(reporting)
+                    await _cancel_and_wait(reporting)
                     reporting = asyncio.create_task(self._parts.reports.run(self._send))
                     continue
-                if self._checked_epoch(response) != epoch:
+                if self._check_epoch(response) != epoch:
                     raise PeerMisbehaved("its epoch changed within a stream", retryable=True)
                 if is_relay:
                     assert self.connection is not None
                     self._parts.open_relay(response.open_relay, self.connection)
-                await self._obey(message)
+                await self._dispatch(message)
         finally:
-            await _cancelled(looking)
-            await _cancelled(reporting)
+            await _cancel_and_wait(failover)
+            await _cancel_and_wait(reporting)
 
-    async def _who_leads(self, address: HostPort) -> HostPort | None:
-        """Tell a scheduler what this node finds of its leader; return who leads by its answer."""
+    async def _ask_for_leader(self, address: HostPort) -> HostPort | None:
+        """Report this node's probes of the leader to a scheduler; return the leader it names."""
         certificate = self._settings.certificate
         tls = None if certificate is None else await certificate.current()
         channel = client_channel(address, tls, insecure=self._settings.insecure)
@@ -474,7 +480,7 @@ class Session:
             assert cluster_id is not None, "it has a stream"
             async with asyncio.timeout(CONNECT_WITHIN_S):
                 await _write(call, UP.to_proto(self._hello(), cluster_id=id_bytes(cluster_id)))
-                response = await _next(call)
+                response = await _read_message(call)
             message = None if response is grpc.aio.EOF else DOWN.from_proto(response)
         except (grpc.aio.AioRpcError, TimeoutError, DrayError):
             return None
@@ -487,7 +493,7 @@ class Session:
     def _begin_read(self) -> asyncio.Task[Any]:
         """Return the pending read. It is never cancelled, as that would end the whole stream."""
         if self._reading is None:
-            self._reading = asyncio.create_task(_next(self._call))
+            self._reading = asyncio.create_task(_read_message(self._call))
         return self._reading
 
     async def _read(self) -> Any:
@@ -502,18 +508,18 @@ class Session:
         pending = [task for task in (self._reading, self._writing) if task is not None]
         self._reading = self._writing = None
         for task in pending:
-            await _cancelled(task)
+            await _cancel_and_wait(task)
 
-    async def _obey(self, message: Down | None) -> None:
+    async def _dispatch(self, message: Down | None) -> None:
         match message:
             case Ping(sequence):
                 await self._send(Pong(sequence))
             case AssignmentPush():
-                await self._assigned(message)
+                await self._on_assignment(message)
             case SpecPush(specs):
                 self._agent.hold_specs(specs)
             case node_messages.NodeConfig():
-                await self._configured(message)
+                await self._on_config(message)
             case RemoveOrphans(task_ids):
                 await self._agent.remove_orphans(task_ids)
             case RemoveVolumes(project, names):
@@ -527,7 +533,7 @@ class Session:
             case _:
                 pass  # a newer leader sent it
 
-    async def _assigned(self, message: AssignmentPush) -> None:
+    async def _on_assignment(self, message: AssignmentPush) -> None:
         assignment = message.assignment
         self._unsaved = None
         try:
@@ -546,23 +552,25 @@ class Session:
             self._missed = assignment.version  # once: a new stream sends every revision again
             raise Unavailable("a revision is missing that an earlier message may have contained")
 
-    async def _configured(self, message: node_messages.NodeConfig) -> None:
+    async def _on_config(self, message: node_messages.NodeConfig) -> None:
         assert self.config is not None
-        config = _with_seeds(_config(self.config.cluster, message), self.config)
+        config = _with_seeds(_to_node_config(self.config.cluster, message), self.config)
         self.authorities = message.authorities
-        await self._keep_config(config)
+        await self._store_config(config)
         await self._parts.configured(config)
 
-    async def _keep_config(self, config: NodeConfig) -> None:
+    async def _store_config(self, config: NodeConfig) -> None:
         """Keep a configuration, and save it if it is new."""
         if config != self.config:
-            await self._kept(self.config is None, self._parts.disk.write_config, config)
+            await self._persist(self.config is None, self._parts.disk.write_config, config)
             self.config = config
 
-    async def _kept(self, is_needed: bool, write: Callable[[_Value], None], value: _Value) -> None:
-        """Write something to the disk; a failure is an error only if it `is_needed`, for joining.
+    async def _persist(
+        self, is_needed: bool, write: Callable[[_Value], None], value: _Value
+    ) -> None:
+        """Write a value to disk; a failure is an error only if it `is_needed`, for joining.
 
-        Otherwise it is lost with the daemon, and sent again by the next leader.
+        Otherwise the value is lost when the daemon exits, and the next leader sends it again.
         """
         try:
             await asyncio.to_thread(write, value)
@@ -577,7 +585,7 @@ class Session:
         async with self._sending:
             if self._writing is not None:  # its sender was cancelled, but the write was not
                 await asyncio.wait({self._writing}, timeout=WRITE_WITHIN_S)
-                _look(self._writing)
+                _retrieve_exception(self._writing)
             if self._call is None:
                 raise Unavailable("the stream has ended")
             self._writing = asyncio.create_task(_write(self._call, request))
@@ -588,7 +596,7 @@ class Session:
             writing.result()
 
     async def reconnect(self) -> None:
-        """Let the leader end the stream, so that another one is opened: with what TLS shows now."""
+        """Close the stream gracefully, so that a new one opens with the current certificate."""
         if self._call is not None:
             with contextlib.suppress(asyncio.InvalidStateError, grpc.aio.AioRpcError):
                 await self._call.done_writing()
@@ -614,7 +622,7 @@ class Session:
                     await tasks.persisted.wait(number)
 
     async def announce_reboot(self) -> None:
-        """Make the goodbye announce a restart of the machine; return once there is a leader.
+        """Make the goodbye announce a host reboot; return once there is a leader.
 
         The leader may have run on this machine. Returns after `LEADER_WAIT_S` in any case.
         """
@@ -664,20 +672,20 @@ class Session:
         return Content(response.content, response.salt)
 
 
-def _config(cluster: ClusterRecord, said: node_messages.NodeConfig) -> NodeConfig:
-    """Return what the node keeps of a message about itself.
+def _to_node_config(cluster: ClusterRecord, message: node_messages.NodeConfig) -> NodeConfig:
+    """Convert a configuration message to the configuration that the node stores.
 
     Raises:
         PeerMisbehaved: An address in it is malformed.
     """
-    _check_addresses(*said.gossip_seeds, *said.schedulers)
+    _check_addresses(*message.gossip_seeds, *message.schedulers)
     return NodeConfig(
         cluster,
-        said.record,
-        said.keyring,
-        said.gossip_seeds,
-        said.schedulers,
-        said.removed_nodes,
+        message.record,
+        message.keyring,
+        message.gossip_seeds,
+        message.schedulers,
+        message.removed_nodes,
     )
 
 
@@ -692,7 +700,7 @@ def _check_addresses(*addresses: HostPort) -> None:
             raise PeerMisbehaved(f"{address} is not an address", retryable=True)
 
 
-def _text(epoch: Epoch) -> str:
+def _format_epoch(epoch: Epoch) -> str:
     return f"{epoch.generation}/{epoch.create_revision}"
 
 
@@ -721,19 +729,19 @@ async def _write(call: Any, request: node_pb2.SessionRequest) -> None:
         raise Unavailable("the stream has ended") from error
 
 
-async def _next(call: Any) -> Any:
+async def _read_message(call: Any) -> Any:
     """Return the next message of a call, or EOF."""
     return await call.read()
 
 
-async def _cancelled(task: asyncio.Task[Any]) -> None:
+async def _cancel_and_wait(task: asyncio.Task[Any]) -> None:
     """Cancel a task and wait for its end, ignoring its result."""
     task.cancel()
     await asyncio.wait({task})
-    _look(task)
+    _retrieve_exception(task)
 
 
-def _look(task: asyncio.Task[Any]) -> None:
+def _retrieve_exception(task: asyncio.Task[Any]) -> None:
     """Retrieve a task's exception, which would be logged otherwise."""
     if task.done() and not task.cancelled():
         task.exception()

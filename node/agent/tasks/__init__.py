@@ -1,1 +1,1 @@
-"""Runs one task: its steps, and what they need of the machine."""
+"""Runs individual tasks: pulling images, writing configs and secrets, and running containers."""

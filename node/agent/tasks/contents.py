@@ -1,8 +1,8 @@
 """Writes the config and secret files of tasks, and fetches registry credentials.
 
-Configs are in the data folder, secrets in the run folder, which is in memory; both in one folder
-per task that only root may enter. Content is fetched from the leader when a task needs it and has
-no file of it, and is checked against its digest.
+Configs are in the data directory and secrets in the run directory, which is on tmpfs; both have one
+root-only directory per task. Content is fetched from the leader when a task needs it and has no
+file for it, and is checked against its digest.
 """
 
 from __future__ import annotations
@@ -67,15 +67,15 @@ class ContentFiles:
     """The files of the node's tasks."""
 
     def __init__(self, source: ContentSource, data_folder: Path, run_folder: Path) -> None:
-        """Set the folders; nothing is written yet.
+        """Set the directories; nothing is written yet.
 
         Args:
             source: Fetches content.
-            data_folder: For configs; on the disk.
-            run_folder: For secrets; in memory.
+            data_folder: For configs; on disk.
+            run_folder: For secrets; on tmpfs.
         """
         self._source = source
-        self._folders = {
+        self._directories = {
             ContentKind.CONFIG: data_folder / "configs",
             ContentKind.SECRET: run_folder / "secrets",
         }
@@ -94,12 +94,14 @@ class ContentFiles:
         Raises:
             Unavailable: There is no leader to fetch from.
         """
-        made = []
+        bindings = []
         for number, request in enumerate(requests):
-            paths = {kind: self._folders[kind] / task_id / f"{number}" for kind in self._folders}
-            path = await asyncio.to_thread(_found, paths.values(), request)
+            paths = {
+                kind: self._directories[kind] / task_id / f"{number}" for kind in self._directories
+            }
+            path = await asyncio.to_thread(_find_current_file, paths.values(), request)
             if path is None:
-                content = await self._content(project, request, requests, fill)
+                content = await self._render_content(project, request, requests, fill)
                 if isinstance(content, Refused):
                     return content
                 kind, data = content
@@ -107,13 +109,13 @@ class ContentFiles:
                 refused = await asyncio.to_thread(_write, path, data, request)
                 if refused is not None:
                     return refused
-            made.append((str(path), request.mount.target))
-        return tuple(made)
+            bindings.append((str(path), request.mount.target))
+        return tuple(bindings)
 
-    async def _content(
+    async def _render_content(
         self, project: str, request: FileRequest, requests: Sequence[FileRequest], fill: Fill
     ) -> tuple[ContentKind, bytes] | Refused:
-        """Return what a file contains, and as what it is kept: with a secret in it, as a secret."""
+        """Return a file's kind and content; a template that uses a secret becomes a secret."""
         ref = request.content
         content = await self._fetch(project, ref)
         if isinstance(content, Refused):
@@ -121,20 +123,20 @@ class ContentFiles:
         if not ref.template_driver:
             return ref.kind, content
         functions = await asyncio.to_thread(functions_of, content)
-        named: dict[ContentKind, dict[str, bytes]] = {kind: {} for kind in self._folders}
-        for each in requests:
-            if each.content.kind.name.lower() in functions:
-                found = await self._fetch(project, each.content)
-                if isinstance(found, Refused):
-                    return found
-                named[each.content.kind][each.content.key] = found
+        named: dict[ContentKind, dict[str, bytes]] = {kind: {} for kind in self._directories}
+        for other in requests:
+            if other.content.kind.name.lower() in functions:
+                fetched = await self._fetch(project, other.content)
+                if isinstance(fetched, Refused):
+                    return fetched
+                named[other.content.kind][other.content.key] = fetched
         filled = await asyncio.to_thread(
             fill, content, named[ContentKind.SECRET], named[ContentKind.CONFIG]
         )
         kind = ContentKind.SECRET if "secret" in functions else ref.kind
         if isinstance(filled, Mistake):
             text = f"the {ref.kind.name.lower()} {ref.key} is a template that cannot be filled in"
-            # The cause may say what is in a secret.
+            # The cause could reveal a secret.
             text += " for this task" if kind is ContentKind.SECRET else f": {filled}"
             return Refused(Refusal.INVALID, text)
         return kind, filled
@@ -142,17 +144,17 @@ class ContentFiles:
     async def _fetch(self, project: str, ref: ContentRef) -> bytes | Refused:
         what = f"{ref.kind.name.lower()} {ref.key}"
         try:
-            found = await self._source.fetch(project, ref)
+            fetched = await self._source.fetch(project, ref)
         except DrayError as error:
             if error.retryable:
                 raise Unavailable(
                     f"the {what} cannot be fetched at the moment: {error.message}"
                 ) from error
             return Refused(Refusal.MOUNT_MISSING, f"the {what} was refused: {error}")
-        is_too_long = len(found.content) > CONTENT_BYTES_MAX
-        if is_too_long or hashlib.sha256(found.salt + found.content).digest() != ref.digest:
+        is_too_long = len(fetched.content) > CONTENT_BYTES_MAX
+        if is_too_long or hashlib.sha256(fetched.salt + fetched.content).digest() != ref.digest:
             raise PeerMisbehaved(f"the content of {what} does not match its digest", retryable=True)
-        return found.content
+        return fetched.content
 
     async def credentials(
         self, image: str, parts: ProjectParts
@@ -165,32 +167,34 @@ class ContentFiles:
         registry = registry_of(image)
         for ref in parts.contents:
             if ref.kind is ContentKind.REGISTRY_AUTH and ref.key == registry:
-                found = await self._fetch(parts.project, ref)
-                return found if isinstance(found, Refused) else credentials_in(found, registry)
+                fetched = await self._fetch(parts.project, ref)
+                return (
+                    fetched if isinstance(fetched, Refused) else credentials_in(fetched, registry)
+                )
         return None
 
     async def remove(self, task_id: TaskId) -> None:
         """Remove the files of a task."""
-        for folder in self._folders.values():
-            await asyncio.to_thread(shutil.rmtree, folder / task_id, ignore_errors=True)
+        for directory in self._directories.values():
+            await asyncio.to_thread(shutil.rmtree, directory / task_id, ignore_errors=True)
 
     async def keep_only(self, task_ids: frozenset[TaskId]) -> None:
         """Remove the files of all other tasks."""
         await asyncio.to_thread(self._keep_only, task_ids)
 
     def _keep_only(self, task_ids: frozenset[TaskId]) -> None:
-        for folder in self._folders.values():
+        for directory in self._directories.values():
             with contextlib.suppress(FileNotFoundError):
-                for name in os.listdir(folder):
+                for name in os.listdir(directory):
                     if name not in task_ids:
-                        shutil.rmtree(folder / name, ignore_errors=True)
+                        shutil.rmtree(directory / name, ignore_errors=True)
 
 
 def _digest_file(path: Path) -> Path:
     return path.with_name(f"{path.name}.digest")
 
 
-def _found(paths: Iterable[Path], request: FileRequest) -> Path | None:
+def _find_current_file(paths: Iterable[Path], request: FileRequest) -> Path | None:
     """Return where the file exists with this content, or None."""
     for path in paths:
         with contextlib.suppress(OSError):

@@ -1,4 +1,4 @@
-"""Gives containers the socket of Docker's API that they are to have on this machine."""
+"""Replaces a container's Docker socket mount with the cluster-wide Docker API socket."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from dray.model import ContainerSpec, Mount
 __all__ = ["NOT_SERVED", "DockerSockets"]
 
 NOT_SERVED = "Docker's socket is this machine's own: the API of the cluster is not served here"
-_USUAL = Path("/run/docker.sock")
+_DEFAULT_SOCKET = Path("/run/docker.sock")
 
 
 @dataclass(frozen=True, slots=True)
 class DockerSockets:
-    """The sockets of a machine.
+    """The Docker API sockets of a node.
 
     Attributes:
         engine: The engine's own.
@@ -42,16 +42,16 @@ class DockerSockets:
         if access_of(spec) is None:
             return mounts
         sockets = [self.folder / name for name in (ALL_CALLS, QUESTIONS)]
-        if not all(each.is_socket() for each in sockets):
+        if not all(path.is_socket() for path in sockets):
             return None
-        # Programs that are not root find their way by the group that may use the engine's. On the
-        # machine itself the folder keeps everybody else out.
+        # Non-root programs get access through the group of the engine's socket. On the host itself
+        # the directory keeps other users out.
         try:
-            like = self.engine.stat()
-            for each in sockets:
-                os.chown(each, like.st_uid, like.st_gid)
-                os.chmod(each, stat.S_IMODE(like.st_mode))
+            engine_status = self.engine.stat()
+            for path in sockets:
+                os.chown(path, engine_status.st_uid, engine_status.st_gid)
+                os.chmod(path, stat.S_IMODE(engine_status.st_mode))
         except OSError as error:
             raise Unavailable(f"Docker's socket: {error.strerror}: {error.filename}") from error
-        found = ClusterSockets(*map(str, sockets))
-        return with_cluster(mounts, found, in_folders=_USUAL.is_socket())
+        cluster_sockets = ClusterSockets(*map(str, sockets))
+        return with_cluster(mounts, cluster_sockets, in_folders=_DEFAULT_SOCKET.is_socket())

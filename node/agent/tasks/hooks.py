@@ -1,4 +1,4 @@
-"""Runs a container's hooks, and stops it with them."""
+"""Runs a container's post_start and pre_stop lifecycle hooks, and stops it gracefully."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ async def run_hook(runtime: Runtime, container_id: str, hook: Hook) -> str:
         return ""  # the container has ended, which the next step reports
     if status == 0:
         return ""
-    words = last_output(output)
-    return f"ended with exit code {status}" + (f": {words}" if words else "")
+    tail = last_output(output)
+    return f"ended with exit code {status}" + (f": {tail}" if tail else "")
 
 
 async def stop_gracefully(

@@ -1,4 +1,4 @@
-"""Checks whether this node can run images of other platforms."""
+"""Checks whether this node can run an image's CPU architecture, natively or by emulation."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["BINFMT_FOLDER", "Platforms", "read_emulated"]
 
 BINFMT_FOLDER: Final = Path("/proc/sys/fs/binfmt_misc")
 _HANDLER_BYTES_MAX: Final = 4_096
-_NOTED_MAX: Final = 1_024  # images
+_FOREIGN_IMAGES_MAX: Final = 1_024  # images
 
 
 class Platforms:
@@ -50,7 +50,7 @@ class Platforms:
         if not is_foreign(pulled.platform, await self.of_node()):
             return None
         self._foreign[pulled.image_digest] = pulled.platform
-        if len(self._foreign) > _NOTED_MAX:
+        if len(self._foreign) > _FOREIGN_IMAGES_MAX:
             del self._foreign[next(iter(self._foreign))]
         emulated = await asyncio.to_thread(self._emulated)
         architecture = pulled.platform.split("/")[1]

@@ -1,4 +1,4 @@
-"""Runs one task: carries out the state machine's command, feeds it the result, and repeats."""
+"""Drives one task's state machine: executes its command, feeds back the result, and repeats."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class TaskContext(Protocol):
         ...
 
     def attempt_ended(self, state: TaskState, event: Event) -> None:
-        """Learn that an attempt has ended by this event, and that another one follows."""
+        """Handle the end of an attempt by this event, when another attempt follows."""
         ...
 
     def progress(self, reference: str, progress: PullProgress | None) -> None:
@@ -85,33 +85,33 @@ class TaskRunner:
         self._actions: dict[CommandKind, Callable[[TaskState], object]] = {}
 
     def wake(self) -> None:
-        """Have the runner read the task's state again: somebody else changed it."""
+        """Make the runner reread the task's state after an external change."""
         if self._scope is not None:
             self._scope.reschedule(asyncio.get_running_loop().time())
 
     async def run(self) -> None:
         """Carry out commands until the task is forgotten."""
         while (state := self._tasks.states.get(self.task_id)) is not None:
-            now = command(state)
-            if now.kind is CommandKind.REST:
-                if await self._rest(state):
+            current = command(state)
+            if current.kind is CommandKind.REST:
+                if await self._idle_or_remove(state):
                     return
                 continue
-            event = await self._carry_out(now, state)
-            if now.kind in _MAY_HAVE_STARTED and isinstance(event, StepRefused):
-                event = await self._without_container(event, state)
+            event = await self._execute(current, state)
+            if current.kind in _MAY_HAVE_STARTED and isinstance(event, StepRefused):
+                event = await self._stop_before_refusal(event, state)
             if event is not None and self.task_id in self._tasks.states:
                 after = self._tasks.apply(self.task_id, event)
                 if after.next_attempt_unix_s and not state.is_ended:
                     self._context.attempt_ended(after, event)
 
-    async def _carry_out(self, now: Command, state: TaskState) -> Event | None:
+    async def _execute(self, current: Command, state: TaskState) -> Event | None:
         """Carry out a command and return the resulting event; None: `wake` interrupted it."""
         try:
             with fail_if_abandoned():  # the leader may change while a secret is fetched
-                if now.kind in _INTERRUPTIBLE:
-                    return await self._interruptible(now, state)
-                return await self._timed(now, state)
+                if current.kind in _INTERRUPTIBLE:
+                    return await self._execute_interruptible(current, state)
+                return await self._execute_with_deadline(current, state)
         except InternalError:
             raise
         except DrayError as error:
@@ -119,8 +119,8 @@ class TaskRunner:
                 return StepFailed(str(error))
             return StepRefused(Refused(Refusal.OTHER, str(error)))
 
-    async def _without_container(self, event: StepRefused, state: TaskState) -> Event:
-        """Return a refusal once no container runs of the attempt that it ends."""
+    async def _stop_before_refusal(self, event: StepRefused, state: TaskState) -> Event:
+        """Stop any container of a refused attempt, then return the refusal."""
         if not event.refused.retryable:
             try:
                 await self._steps.stop(self._context.work(state), state)
@@ -130,47 +130,47 @@ class TaskRunner:
                 return StepFailed(str(error))
         return event
 
-    async def _interruptible(self, now: Command, state: TaskState) -> Event | None:
+    async def _execute_interruptible(self, current: Command, state: TaskState) -> Event | None:
         try:
             async with asyncio.timeout(None) as self._scope:
-                await self._pause(now)
-                return await self._do(now.kind, state)
+                await self._wait_until_due(current)
+                return await self._run_step(current.kind, state)
         except TimeoutError:
             return None
         finally:
             self._scope = None
 
-    async def _timed(self, now: Command, state: TaskState) -> Event | None:
-        if not await self._paused(now):
+    async def _execute_with_deadline(self, current: Command, state: TaskState) -> Event | None:
+        if not await self._wait_unless_woken(current):
             return None
-        if now.kind is CommandKind.STOP:
+        if current.kind is CommandKind.STOP:
             return await self._steps.stop(self._context.work(state), state)
-        assert now.deadline_at_s is not None, state
-        left_s = now.deadline_at_s - self._clock.monotonic_s()
+        assert current.deadline_at_s is not None, state
+        left_s = current.deadline_at_s - self._clock.monotonic_s()
         try:
             async with asyncio.timeout(max(left_s, 0.0)):
-                return await self._do(now.kind, state)
+                return await self._run_step(current.kind, state)
         except TimeoutError:
             return DeadlinePassed()
 
-    async def _paused(self, now: Command) -> bool:
+    async def _wait_unless_woken(self, current: Command) -> bool:
         """Wait until the command is due; return False if `wake` interrupted the wait."""
         try:
             async with asyncio.timeout(None) as self._scope:
-                await self._pause(now)
+                await self._wait_until_due(current)
                 return True
         except TimeoutError:
             return False
         finally:
             self._scope = None
 
-    async def _pause(self, now: Command) -> None:
+    async def _wait_until_due(self, current: Command) -> None:
         """Wait until the command is due."""
-        left_s = now.until_at_s - self._clock.monotonic_s()
+        left_s = current.until_at_s - self._clock.monotonic_s()
         if left_s > 0:
             await self._clock.sleep(left_s)
 
-    async def _do(self, kind: CommandKind, state: TaskState) -> Event | None:
+    async def _run_step(self, kind: CommandKind, state: TaskState) -> Event | None:
         work = self._context.work(state)
         match kind:
             case CommandKind.WAIT:
@@ -181,7 +181,7 @@ class TaskRunner:
                 return await self._pull(work)
             case CommandKind.CREATE:
                 await self._tasks.flushed()  # the attempt's number, before its container exists
-                # Usually it is gone: `Agent.attempt_ended` removes it, while nobody waits.
+                # Usually already gone: `Agent.attempt_ended` removes it in the background.
                 await self._steps.remove_outdated(replace(work, attempt=work.attempt - 1))
                 return await self._steps.create(work)
             case CommandKind.START:
@@ -202,7 +202,7 @@ class TaskRunner:
         finally:
             self._context.progress(reference, None)
 
-    async def _rest(self, state: TaskState) -> bool:
+    async def _idle_or_remove(self, state: TaskState) -> bool:
         """Wait for a change of an ended task; remove it if no longer listed, and return whether."""
         if self._context.is_listed(self.task_id) or self.task_id in self._tasks.orphans:
             try:
