@@ -258,18 +258,18 @@ class LogReader:
         at_ns, lines = self._read_position(source)
         query = ContainerLogs(
             follow=follow,
-            # Lines with the last one's time are sent again; `_skip_read_lines` drops those read before.
+            # Lines with the last one's time are sent again; `_skip_seen` drops those read before.
             since_unix_ns=(at_ns - 1 if lines else at_ns) if at_ns else self._since_ns,
             until_unix_ns=self._until_ns,
             tail_lines=None if at_ns else tail,
         )
         async with (
-            self._open_logs(source, query) as chunks,
-            contextlib.aclosing(_skip_read_lines(chunks, at_ns, lines)) as rest,
+            self._open(source, query) as chunks,
+            contextlib.aclosing(_skip_seen(chunks, at_ns, lines)) as rest,
         ):
             yield rest
 
-    def _open_logs(
+    def _open(
         self, source: _Source, query: ContainerLogs
     ) -> contextlib.AbstractAsyncContextManager[AsyncIterator[LogChunk]]:
         if source.kept is None or self._outputs is None:
@@ -357,7 +357,7 @@ class LogReader:
                 self._advance_position(source, chunk)
 
 
-async def _skip_read_lines(
+async def _skip_seen(
     chunks: AsyncIterator[LogChunk], at_ns: int, lines: int
 ) -> AsyncGenerator[LogChunk, None]:
     """Yield all chunks but the first `lines` with the time `at_ns`."""

@@ -1,4 +1,4 @@
-"""A bounded queue of a runtime's events for one listener.
+"""Buffers container runtime events for one listener in a bounded queue.
 
 When it overflows, its events are replaced by one RECONNECTED.
 """
@@ -24,7 +24,7 @@ class Listener:
     def __init__(self, container_id: str) -> None:
         self._container_id = container_id
         self._backlog: deque[RuntimeEvent] = deque()
-        self._is_news = asyncio.Event()
+        self._changed = asyncio.Event()
         self._is_ended = False
         self._error: BaseException | None = None
 
@@ -36,13 +36,13 @@ class Listener:
             self._backlog.clear()
             event = RECONNECTED
         self._backlog.append(event)
-        self._is_news.set()
+        self._changed.set()
 
     def end(self, error: BaseException | None = None) -> None:
         """End the queue; an error is raised in the listener."""
         self._is_ended = True
         self._error = error
-        self._is_news.set()
+        self._changed.set()
 
     async def next(self) -> RuntimeEvent | None:
         """Wait for the next event and return it, or None at the end."""
@@ -51,8 +51,8 @@ class Listener:
                 raise self._error
             if self._is_ended:
                 return None
-            self._is_news.clear()
-            await self._is_news.wait()
+            self._changed.clear()
+            await self._changed.wait()
         return self._backlog.popleft()
 
     async def __aiter__(self) -> AsyncIterator[RuntimeEvent]:

@@ -1,8 +1,8 @@
-"""Notices the end of a container's process before the engine reports it.
+"""Detects the exit of a container's process through a pidfd, before the engine reports it.
 
-The engine reports a container's end only after it has removed its network, some tenths of a second
-later, and DNS and VIPs would send clients there meanwhile. The kernel reports the process' end at
-once through a pidfd (pidfd_open(2), Linux 5.3).
+The engine reports an exit only after tearing down the container's network, some tenths of a second
+later, and DNS and VIPs would send clients there meanwhile. The kernel reports it immediately
+(pidfd_open(2), Linux 5.3).
 """
 
 from __future__ import annotations

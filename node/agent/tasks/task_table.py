@@ -1,11 +1,11 @@
-"""Holds the states of all tasks of the node and writes them to the disk.
+"""Holds the states of all the node's tasks, persists them, and derives the leader's reports.
 
-Every event goes through `TaskTable.apply`. The leader is told only what is on the disk, so that
-(attempt, state) never goes back, even when the daemon is killed before a write. Changes within a
-short time are one write.
+Every event goes through `TaskTable.apply`. Only persisted state is reported to the leader, so
+(attempt, state) never goes back, even if the daemon is killed before a write. Changes within a
+short time share one write.
 
-A container may run again before anybody has found out why it ended. So the leader is told of the
-end when the reason is known, and of the next attempt after that: `hold`, `tell_end`, `release`.
+A container may be restarted before the cause of its exit is known. So the exit is reported once the
+cause is known, and the next attempt only after that: `hold`, `tell_end`, `release`.
 """
 
 from __future__ import annotations
@@ -76,8 +76,8 @@ class Correction:
 
 
 @dataclass(frozen=True, slots=True)
-class _Held:
-    """What the leader is told of a task while the end of an attempt is explained to it."""
+class _HeldReport:
+    """The report that stays pinned for a task while an attempt's exit is being reported."""
 
     attempt: int
     report: AttemptReport
@@ -111,7 +111,7 @@ class TaskTable:
         self._rules: dict[TaskId, TaskRules] = {}
         self._entries: dict[TaskId, _Entry] = {}
         self._stored: dict[TaskId, _Entry] = {}
-        self._held: dict[TaskId, _Held] = {}
+        self._held: dict[TaskId, _HeldReport] = {}
         self.corrections: Mapping[str, Correction] = {}
         """By container id; set by `correct`."""
         self._persisted: dict[TaskId, AttemptReport] = {}
@@ -138,7 +138,7 @@ class TaskTable:
         return Now(self._clock.monotonic_s(), self._clock.unix_s())
 
     def load(self, states: Iterable[TaskState], orphans: Iterable[TaskId], boot_id: str) -> None:
-        """Take over the stored tasks; `boot_id`, the kernel's of now, is stored with them."""
+        """Load the stored tasks; `boot_id`, the kernel's current one, is stored with them."""
         self._boot_id = boot_id
         self._states = {state.task_id: state for state in states}
         self.orphans = frozenset(orphans) & self._states.keys()
@@ -189,43 +189,43 @@ class TaskTable:
         """Replace the corrections of reports, by container id. They are never stored."""
         if corrections != self.corrections:
             self.corrections = dict(corrections)
-            self._tell()
+            self._update_reports()
 
     def hold(self, state: TaskState) -> None:
-        """Tell the leader nothing new of a task whose attempt has ended, until `tell_end`."""
+        """Freeze the report of a task whose attempt has ended, until `tell_end`."""
         last = self._persisted.get(state.task_id) or attempt_report(state)
-        self._held[state.task_id] = _Held(state.attempt, last)
+        self._held[state.task_id] = _HeldReport(state.attempt, last)
 
     def tell_end(self, state: TaskState, reason: str) -> None:
-        """Tell the leader of the end of an attempt, until `release` even if the next one runs.
+        """Report the end of an attempt; the report stays until `release`, even after a restart.
 
         Args:
-            state: The task when the attempt had ended.
-            reason: Why it ended, as found out since.
+            state: The task's state when the attempt ended.
+            reason: Why it ended, as determined since.
         """
         explained = replace(state, reason=reason)
         if reason != state.reason:
             self._log_state(explained)
-            now = self._states.get(state.task_id)
-            if now is not None and now.version == state.version:
-                self._states[state.task_id] = replace(now, reason=reason)
+            current = self._states.get(state.task_id)
+            if current is not None and current.version == state.version:
+                self._states[state.task_id] = replace(current, reason=reason)
                 self.changed.send()
         held = self._held.get(state.task_id)
         if held is not None and held.attempt == state.attempt:
-            self._held[state.task_id] = _Held(state.attempt, attempt_report(explained))
-            self._tell()
+            self._held[state.task_id] = _HeldReport(state.attempt, attempt_report(explained))
+            self._update_reports()
 
     def release(self, state: TaskState) -> None:
-        """Tell the leader of a task as it is now, unless a later attempt has ended meanwhile."""
+        """Resume reporting a task's current state, unless a later attempt has ended meanwhile."""
         held = self._held.get(state.task_id)
         if held is not None and held.attempt == state.attempt:
             del self._held[state.task_id]
-            self._tell()
+            self._update_reports()
 
     def release_all(self) -> None:
-        """Tell the leader of all tasks as they are: nobody explains an end any more."""
+        """Resume reporting the current state of all tasks."""
         self._held.clear()
-        self._tell()
+        self._update_reports()
 
     def remove(self, task_id: TaskId) -> None:
         """Forget a task."""
@@ -237,10 +237,10 @@ class TaskTable:
 
     def by_service(self) -> Mapping[ServiceKey, list[TaskState]]:
         """Return the tasks by service."""
-        found: defaultdict[ServiceKey, list[TaskState]] = defaultdict(list)
+        by_key: defaultdict[ServiceKey, list[TaskState]] = defaultdict(list)
         for state in self._states.values():
-            found[state.slot.service_key].append(state)
-        return found
+            by_key[state.slot.service_key].append(state)
+        return by_key
 
     def _log_change(self, before: TaskState, after: TaskState) -> None:
         if after.version != before.version:
@@ -304,15 +304,15 @@ class TaskTable:
             try:
                 await asyncio.to_thread(self._write, data)
             except DrayError as error:
-                self._persisted = _behind(self._persisted, reports, str(error))
+                self._persisted = _mark_unsaved(self._persisted, reports, str(error))
                 self.persisted.send()
                 raise
             self._stored = self._entries
             self._persisted_number = number
-        self._tell()
+        self._update_reports()
 
-    def _tell(self) -> None:
-        """Make the reports for the leader again, once there are any."""
+    def _update_reports(self) -> None:
+        """Rebuild the reports for the leader, unless nothing has been persisted yet."""
         if self._persisted_number < 0:
             return
         self._persisted = {
@@ -321,24 +321,28 @@ class TaskTable:
         self.persisted.send()
 
     def _report(self, task_id: TaskId, entry: _Entry) -> AttemptReport:
-        """Return what the leader is told of a task: never more than is on the disk."""
+        """Return a task's report, which is never ahead of the persisted state."""
         held, state = self._held.get(task_id), entry.state
         correction = self.corrections.get(state.container_id)
         if correction is not None and state.state is AttemptState.RUNNING:
             return replace(entry.report, health=correction.health, reason=correction.reason)
         if held is None or state.is_done or not state.is_wanted:
             return entry.report
-        told = held.report
-        return told if (told.attempt, told.state) <= state.version else entry.report
+        held_report = held.report
+        return (
+            held_report
+            if (held_report.attempt, held_report.state) <= state.version
+            else entry.report
+        )
 
 
-def _behind(
+def _mark_unsaved(
     persisted: Mapping[TaskId, AttemptReport], now: Mapping[TaskId, AttemptReport], why: str
 ) -> dict[TaskId, AttemptReport]:
     """Return the reports while writing fails: the stored states, with the error as the reason."""
-    told = {}
+    reports = {}
     for task_id, before in persisted.items():
         after = now.get(task_id)
         is_new = after is not None and (after.attempt, after.state) > (before.attempt, before.state)
-        told[task_id] = replace(before, reason=why[:REASON_LENGTH_MAX]) if is_new else before
-    return told
+        reports[task_id] = replace(before, reason=why[:REASON_LENGTH_MAX]) if is_new else before
+    return reports

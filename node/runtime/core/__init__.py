@@ -1,1 +1,1 @@
-"""Rules about containers that hold for every runtime. Pure."""
+"""Pure logic shared by all container runtimes: platforms, signals, logins and volumes."""

@@ -1,4 +1,4 @@
-"""Shortens the output of a failed program to one line of plain text for a reason. Pure.
+"""Condenses the output of a failed program into one line of plain text for a status message.
 
 Output may contain colours, progress bars and arbitrary bytes; reasons are shown in terminals and
 logs.
@@ -13,14 +13,14 @@ __all__ = ["OUTPUT_BYTES_MAX", "OUTPUT_LENGTH_MAX", "check_failure", "last_outpu
 
 OUTPUT_LENGTH_MAX: Final = 300  # characters; a reason has 500 at most
 OUTPUT_BYTES_MAX: Final = 4_096  # of the output's end, enough for so many characters
-_SEQUENCES: Final = re.compile(  # control sequences of terminals (ECMA-48)
+_ESCAPE_SEQUENCES: Final = re.compile(  # control sequences of terminals (ECMA-48)
     r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)|\x1b[ -/]*[0-~]"
 )
 
 
 def last_output(said: str | bytes) -> str:
     """Return the end of a program's output; may be empty."""
-    line = _line(said.decode(errors="replace") if isinstance(said, bytes) else said)
+    line = _to_plain_line(said.decode(errors="replace") if isinstance(said, bytes) else said)
     return line if len(line) <= OUTPUT_LENGTH_MAX else "…" + line[1 - OUTPUT_LENGTH_MAX :]
 
 
@@ -32,12 +32,12 @@ def check_failure(exit_code: int, output: str) -> str:
         output: Its output; after a negative status it begins with the engine's message.
     """
     if exit_code < 0:
-        line = _line(output).removesuffix(": unknown")  # runc's empty ending
+        line = _to_plain_line(output).removesuffix(": unknown")  # runc's empty ending
         return line if len(line) <= OUTPUT_LENGTH_MAX else line[: OUTPUT_LENGTH_MAX - 1] + "…"
-    words = last_output(output)
-    return f"exit code {exit_code}: {words}" if words else f"exit code {exit_code}"
+    tail = last_output(output)
+    return f"exit code {exit_code}: {tail}" if tail else f"exit code {exit_code}"
 
 
-def _line(text: str) -> str:
-    plain = _SEQUENCES.sub("", text)
+def _to_plain_line(text: str) -> str:
+    plain = _ESCAPE_SEQUENCES.sub("", text)
     return " ".join("".join(c if c.isprintable() else " " for c in plain).split())

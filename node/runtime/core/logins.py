@@ -1,4 +1,4 @@
-"""Reads an entry of Docker's `auths`. Pure."""
+"""Parses registry credentials from an entry of the `auths` map in Docker's config.json."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tells which platforms of images a node can run, natively or by emulation. Pure.
+"""Determines which image platforms a node can run, natively or by binfmt_misc emulation.
 
 Linux passes programs of other processors to interpreters registered with binfmt_misc. Each has a
 file with a pattern that contains the processor's number in the ELF format.
@@ -36,10 +36,12 @@ def is_foreign(image: str, node: str) -> bool:
         image: "linux/arm64/v8"; False if it is empty or unknown.
         node: "linux/amd64".
     """
-    own, have = image.split("/")[:2], node.split("/")[:2]
-    if len(own) < 2 or not all(own) or "unknown" in own:
+    image_parts, node_parts = image.split("/")[:2], node.split("/")[:2]
+    if len(image_parts) < 2 or not all(image_parts) or "unknown" in image_parts:
         return False
-    return own != have and not (own[0] == have[0] and (have[1], own[1]) in _ALSO_NATIVE)
+    return image_parts != node_parts and not (
+        image_parts[0] == node_parts[0] and (node_parts[1], image_parts[1]) in _ALSO_NATIVE
+    )
 
 
 def architectures(handlers: Iterable[str]) -> frozenset[str]:
@@ -48,7 +50,7 @@ def architectures(handlers: Iterable[str]) -> frozenset[str]:
     Args:
         handlers: Contents of binfmt_misc's files.
     """
-    found = set()
+    emulated = set()
     for text in handlers:
         magic = _MAGIC.search(text)
         if magic is None or not text.startswith("enabled") or len(magic[1]) % 2:
@@ -57,5 +59,5 @@ def architectures(handlers: Iterable[str]) -> frozenset[str]:
         if len(pattern) >= 20 and pattern.startswith(_ELF):
             is_big = pattern[5] == _BIG_ENDIAN
             machine = int.from_bytes(pattern[18:20], "big" if is_big else "little")
-            found.add(_ARCHITECTURES.get(machine, ""))
-    return frozenset(found - {""})
+            emulated.add(_ARCHITECTURES.get(machine, ""))
+    return frozenset(emulated - {""})

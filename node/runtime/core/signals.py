@@ -1,4 +1,4 @@
-"""Numbers of signals, and the exit codes of processes that they ended. Pure."""
+"""Maps Linux signal names to numbers, and defines the exit codes of signalled processes."""
 
 from __future__ import annotations
 

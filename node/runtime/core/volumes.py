@@ -1,7 +1,8 @@
-"""Decides whether a volume that an engine has is still the one that is asked for. Pure.
+"""Detects an existing Docker volume whose driver or options differ from the requested ones.
 
-An engine uses a volume's options only when it makes it, and later returns what there is. A node
-that made one before its options changed would go on with other data than all others.
+The engine applies a volume's options only at creation, and afterwards returns the existing volume.
+A node that created it before the options changed would keep using different data than all other
+nodes.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from dray.node.runtime.interface import Refusal, Refused, Volume, VolumeRequest
 
 __all__ = ["clash", "is_outdated"]
 
-_OURS: Final = "dray."  # what the labels begin with that say whose volume it is
+_LABEL_PREFIX: Final = "dray."  # prefix of the labels that identify a volume's owner
 
 
 def is_outdated(found: Volume, wanted: VolumeRequest) -> bool:
@@ -22,7 +23,7 @@ def is_outdated(found: Volume, wanted: VolumeRequest) -> bool:
 
 
 def clash(found: Volume, wanted: VolumeRequest) -> Refused | None:
-    """Return why a volume cannot be used for what is asked for; None: it can."""
+    """Return why an existing volume cannot satisfy a request, or None if it can."""
     if found.driver != wanted.driver:
         text = f"volume {found.name} exists with driver {found.driver}, not {wanted.driver}"
         return Refused(Refusal.NAME_TAKEN, text)
@@ -36,18 +37,18 @@ def clash(found: Volume, wanted: VolumeRequest) -> Refused | None:
 
 
 def _has_changed(found: Volume, wanted: VolumeRequest) -> bool:
-    """Return whether a volume was made for the same entry of a file, with other options.
+    """Return whether a volume was created for the same Compose entry with other options.
 
-    What people have made themselves is as they want it. Drivers that share volumes between engines
-    do not tell their options everywhere.
+    Volumes that users created themselves are left alone. Drivers that share volumes between engines
+    do not report their options on every node.
     """
     ours, asked = (
-        {label for label in labels if label[0].startswith(_OURS)}
+        {label for label in labels if label[0].startswith(_LABEL_PREFIX)}
         for labels in (found.labels, wanted.labels)
     )
-    is_told = found.driver == "local" or bool(found.options)
+    has_known_options = found.driver == "local" or bool(found.options)
     made_with, made_for = (
         (found.driver, dict(found.options)),
         (wanted.driver, dict(wanted.driver_opts)),
     )
-    return bool(ours) and ours == asked and is_told and made_with != made_for
+    return bool(ours) and ours == asked and has_known_options and made_with != made_for

@@ -1,1 +1,1 @@
-"""The runtime on a Docker Engine."""
+"""Implements the container runtime interface on the Docker Engine API."""

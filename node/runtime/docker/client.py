@@ -1,7 +1,7 @@
-"""Calls the Docker Engine's API over its Unix socket, on the event loop.
+"""Provides an asyncio client for the Docker Engine API over its Unix socket.
 
-A call is a short request with an answer in JSON; a stream is an answer that is read as it comes.
-Both use a connection of their own (`http.py`) and the newest API version that both sides know.
+A call is a short request with a JSON response; a stream is a response that is read incrementally.
+Each uses its own connection (`http.py`) and the newest API version that both sides support.
 """
 
 from __future__ import annotations
@@ -105,33 +105,35 @@ class EngineClient:
     async def _call(
         self, method: str, target: str, body: Fields | None = None, blames_request: bool = False
     ) -> Any:
-        async with self._place():
+        async with self._call_slot():
             try:
                 async with (
-                    self._socket.stream(method, target, body=body) as found,
+                    self._socket.stream(method, target, body=body) as response,
                     asyncio.timeout(self._answer_timeout_s),
                 ):
-                    if found.status >= 400:
-                        raise _refusal(found.status, await found.refusal(), blames_request)
-                    answer = await found.exactly(ANSWER_BYTES_MAX + 1)
+                    if response.status >= 400:
+                        raise _make_status_error(
+                            response.status, await response.refusal(), blames_request
+                        )
+                    content = await response.exactly(ANSWER_BYTES_MAX + 1)
             except TimeoutError as error:
                 raise DeadlineExceeded("the Docker Engine does not answer") from error
             except Unavailable:
                 self._check_open()
                 raise
-        if len(answer) > ANSWER_BYTES_MAX:
+        if len(content) > ANSWER_BYTES_MAX:
             limit = f"{ANSWER_BYTES_MAX // 2**20} MiB"
             raise PeerMisbehaved(f"the Docker Engine's answer is larger than {limit}")
-        if not answer or "json" not in found.headers.get("content-type", ""):
+        if not content or "json" not in response.headers.get("content-type", ""):
             return None
         try:
-            return json.loads(answer)
+            return json.loads(content)
         except ValueError as error:
             raise PeerMisbehaved("the Docker Engine sent an answer that is not JSON") from error
 
     @contextlib.asynccontextmanager
-    async def _place(self) -> AsyncIterator[None]:
-        """Hold one of the places for calls."""
+    async def _call_slot(self) -> AsyncIterator[None]:
+        """Hold one of the slots that limit concurrent calls."""
         self._check_open()
         try:
             async with asyncio.timeout(self._answer_timeout_s):
@@ -172,8 +174,8 @@ class EngineClient:
             headers=headers,
             upload=upload,
             answer_timeout_s=answer_timeout_s,
-        ) as found:
-            yield found
+        ) as response:
+            yield response
 
     # ---- the API's version -----------------------------------------------------------------------
 
@@ -187,13 +189,16 @@ class EngineClient:
         Raises:
             FailedPrecondition: There is no version that both sides know.
         """
-        said = await self.version()
-        newest, oldest = _parsed(said["ApiVersion"]), _parsed(said.get("MinAPIVersion", "1.0"))
+        versions = await self.version()
+        newest, oldest = (
+            _parse_version(versions["ApiVersion"]),
+            _parse_version(versions.get("MinAPIVersion", "1.0")),
+        )
         version = min(newest, API_NEWEST)
         if version < API_OLDEST or oldest > version:
-            known = f"{_text(API_OLDEST)} to {_text(API_NEWEST)}"
+            known = f"{_format_version(API_OLDEST)} to {_format_version(API_NEWEST)}"
             raise FailedPrecondition(
-                f"the Docker Engine supports API {said['ApiVersion']}, this version of dray "
+                f"the Docker Engine supports API {versions['ApiVersion']}, this version of dray "
                 f"{known}",
                 hint="upgrade the older one",
             )
@@ -202,16 +207,16 @@ class EngineClient:
 
     async def version(self) -> Answer:
         """Return the engine's versions; this call itself works with every version."""
-        found: Answer = await self._call("GET", "/version")
-        return found
+        versions: Answer = await self._call("GET", "/version")
+        return versions
 
     def close(self) -> None:
-        """End all connections; who waits for an answer gets `Unavailable`. May be repeated."""
+        """Close all connections; pending calls raise `Unavailable`. Idempotent."""
         self._is_closed = True
         self._socket.abort_all()
 
 
-def _refusal(status: int, message: str, blames_request: bool) -> DrayError:
+def _make_status_error(status: int, message: str, blames_request: bool) -> DrayError:
     """Return the error for a status >= 400; 503 means that the engine is shutting down."""
     if status == 503 or (status >= 500 and not blames_request):
         return Unavailable(f"the Docker Engine failed: {one_line(message)}")
@@ -224,14 +229,14 @@ def in_path(name: str) -> str:
 
 
 def _target(api: ApiVersion, path: str, query: Mapping[str, str] | None) -> str:
-    return f"/v{_text(api)}{path}{'?' + urlencode(query) if query else ''}"
+    return f"/v{_format_version(api)}{path}{'?' + urlencode(query) if query else ''}"
 
 
-def _text(version: ApiVersion) -> str:
+def _format_version(version: ApiVersion) -> str:
     return f"{version[0]}.{version[1]}"
 
 
-def _parsed(text: str) -> ApiVersion:
+def _parse_version(text: str) -> ApiVersion:
     major, dot, minor = text.partition(".")
     if not dot or not major.isdecimal() or not minor.isdecimal():
         raise PeerMisbehaved(f"the Docker Engine's API version is {text!r}")

@@ -1,7 +1,7 @@
-"""Distributes the engine's stream of events to any number of listeners.
+"""Fans out the Docker Engine's event stream to any number of listeners.
 
-One `GET /events` is open while anybody listens. A lost connection is opened again with growing
-pauses, and every listener then gets RECONNECTED.
+One `GET /events` is open while there are listeners. A lost connection is reopened with exponential
+backoff, and every listener then gets RECONNECTED.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ Connect = Callable[[], contextlib.AbstractAsyncContextManager[EngineStream]]
 
 
 class EventHub:
-    """One stream of events, open while anybody listens."""
+    """One event stream, which is open while there are listeners."""
 
     def __init__(
         self, connect: Connect, sleep: Callable[[float], Awaitable[None]], cache: InspectCache
@@ -51,7 +51,7 @@ class EventHub:
         self._listeners: set[Listener] = set()
         self._starting = asyncio.Lock()
         self._pump: asyncio.Task[None] | None = None
-        self._first = contextlib.AsyncExitStack()
+        self._first_connection = contextlib.AsyncExitStack()
         self._ooms: dict[str, None] = {}  # containers, the latest last
 
     @contextlib.asynccontextmanager
@@ -95,21 +95,21 @@ class EventHub:
 
     async def _start(self) -> None:
         """Open the stream and read it in a task."""
-        self._first = contextlib.AsyncExitStack()
-        stream = await self._first.enter_async_context(self._connect())
+        self._first_connection = contextlib.AsyncExitStack()
+        stream = await self._first_connection.enter_async_context(self._connect())
         self._pump = asyncio.create_task(self._run(stream), name="docker-events")
-        self._pump.add_done_callback(self._pass_on_failure)
+        self._pump.add_done_callback(self._propagate_failure)
 
     async def _stop(self) -> None:
         pump, self._pump = self._pump, None
-        first, self._first = self._first, contextlib.AsyncExitStack()
+        first, self._first_connection = self._first_connection, contextlib.AsyncExitStack()
         if pump is not None:
             pump.cancel()
             await asyncio.gather(pump, return_exceptions=True)
         # Not left to the task, which may have been cancelled before its first step.
         await first.aclose()
 
-    def _pass_on_failure(self, pump: asyncio.Task[None]) -> None:
+    def _propagate_failure(self, pump: asyncio.Task[None]) -> None:
         error = None if pump.cancelled() else pump.exception()
         if error is not None:
             for listener in self._listeners:
@@ -123,7 +123,7 @@ class EventHub:
             try:
                 async with self._connect() as stream:
                     pause_s = PAUSE_MIN_S
-                    self._put(RECONNECTED)
+                    self._dispatch(RECONNECTED)
                     await self._read(stream)
             except STREAM_LOST:
                 pass
@@ -136,17 +136,17 @@ class EventHub:
         try:
             while line := await stream.line():
                 try:
-                    said = json.loads(line)
+                    message = json.loads(line)
                 except ValueError as err:
                     raise PeerMisbehaved(
                         "the Docker Engine sent an event that is not JSON"
                     ) from err
-                event = event_from_json(said)
+                event = event_from_json(message)
                 if event is not None:
                     if event.kind is RuntimeEventKind.OOM:
                         self._note_oom(event.container_id)
                     self._cache.happened(event)
-                    self._put(event)
+                    self._dispatch(event)
         finally:
             self.is_live = False
             self._cache.deaf()
@@ -157,7 +157,7 @@ class EventHub:
         if len(self._ooms) > OOMS_KEPT_MAX:
             del self._ooms[next(iter(self._ooms))]
 
-    def _put(self, event: RuntimeEvent) -> None:
+    def _dispatch(self, event: RuntimeEvent) -> None:
         for listener in self._listeners:
             listener.put(event)
 

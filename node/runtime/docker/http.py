@@ -1,11 +1,11 @@
-"""HTTP/1.1 (RFC 9112) over the Docker Engine's Unix socket, on the event loop.
+"""Implements a minimal asyncio HTTP/1.1 (RFC 9112) client for the Docker Engine's Unix socket.
 
-Each request has its own connection, which ends when its context is left. An answer may last for
-hours (events, logs, exec sessions); at most 128 KiB of it are buffered, and an upgraded connection
-can be written to and closed in one direction.
+Each request has its own connection, which closes when its context exits. A response may last for
+hours (events, logs, exec sessions); at most 128 KiB of it are buffered. An upgraded connection can
+be written to and half-closed.
 
-Only what the engine sends is understood: a status line, headers, and a body in chunks, with a
-length, or until the connection closes.
+It parses only what the engine sends: a status line, headers, and a body that is chunked, has a
+length, or lasts until the connection closes.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _BROKEN: Final = (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunErro
 
 
 class EngineStream:
-    """An answer of the engine, whose body is read as it comes.
+    """An engine response whose body is read incrementally.
 
     Attributes:
         status: HTTP status.
@@ -55,7 +55,7 @@ class EngineStream:
         self._is_chunked = headers.get("transfer-encoding", "").lower() == "chunked"
         length = "0" if status in _WITHOUT_BODY else headers.get("content-length")
         self._left: int | None = 0 if self._is_chunked else None if length is None else int(length)
-        self._is_over = False
+        self._is_at_end = False
 
     async def read(self, bytes_max: int = PIECE_BYTES_MAX) -> bytes:
         """Return the next bytes, at least one and at most `bytes_max`, or nothing at the end.
@@ -64,7 +64,7 @@ class EngineStream:
             Unavailable: The connection broke.
         """
         if not self._buffer:
-            data = await self._received()
+            data = await self._receive_or_raise()
             if len(data) <= bytes_max:
                 return data
             self._buffer += data
@@ -75,28 +75,28 @@ class EngineStream:
         del self._buffer[: len(data)]
         return data
 
-    async def _received(self) -> bytes:
+    async def _receive_or_raise(self) -> bytes:
         try:
             return await self._receive()
         except _BROKEN as err:
             raise Unavailable("the connection to the Docker Engine broke") from err
 
     async def _receive(self) -> bytes:
-        if self._is_over:
+        if self._is_at_end:
             return b""
         if self._is_chunked and self._left == 0:
             size = await self._reader.readline()
             self._left = _chunk_size(size)
             if self._left == 0:
-                self._is_over = True
+                self._is_at_end = True
                 return b""
         if self._left == 0:
-            self._is_over = True
+            self._is_at_end = True
             return b""
         wanted = PIECE_BYTES_MAX if self._left is None else min(self._left, PIECE_BYTES_MAX)
         data = await self._reader.read(wanted)
         if self._left is None:
-            self._is_over = not data
+            self._is_at_end = not data
             return data
         if not data:
             raise asyncio.IncompleteReadError(b"", self._left)
@@ -107,7 +107,7 @@ class EngineStream:
 
     async def exactly(self, size: int) -> bytes:
         """Return `size` bytes, or fewer when the stream ends before."""
-        while len(self._buffer) < size and (piece := await self._received()):
+        while len(self._buffer) < size and (piece := await self._receive_or_raise()):
             self._buffer += piece
         return self._take(size)
 
@@ -122,7 +122,7 @@ class EngineStream:
             searched = len(self._buffer)
             if searched > bytes_max:
                 raise PeerMisbehaved(f"the Docker Engine sent a line of over {bytes_max} bytes")
-            piece = await self._received()
+            piece = await self._receive_or_raise()
             if not piece:
                 return self._take(searched)
             self._buffer += piece
@@ -133,7 +133,7 @@ class EngineStream:
         searched = 0
         while (end := self._buffer.find(b"\n", searched, size)) < 0 and len(self._buffer) < size:
             searched = len(self._buffer)
-            piece = await self._received()
+            piece = await self._receive_or_raise()
             if not piece:
                 break
             self._buffer += piece
@@ -141,7 +141,7 @@ class EngineStream:
 
     async def peek(self, size: int) -> bytes:
         """Return the next `size` bytes, fewer at the end, and leave them to be read."""
-        while len(self._buffer) < size and (piece := await self._received()):
+        while len(self._buffer) < size and (piece := await self._receive_or_raise()):
             self._buffer += piece
         return bytes(self._buffer[:size])
 
@@ -160,13 +160,13 @@ class EngineStream:
         return (await self.exactly(REFUSAL_BYTES_MAX)).decode("utf-8", "replace")
 
     async def refusal(self) -> str:
-        """Return the engine's message from the body of an answer with status >= 400."""
+        """Return the engine's error message from the body of a response with status >= 400."""
         body = await self.text()
         try:
-            said = json.loads(body)
+            parsed = json.loads(body)
         except ValueError:
             return body
-        return str(said.get("message", body)) if isinstance(said, dict) else body
+        return str(parsed.get("message", body)) if isinstance(parsed, dict) else body
 
     async def write(self, data: bytes) -> None:
         """Send input on an upgraded connection; waits while the other side does not read."""
@@ -239,7 +239,7 @@ class EngineSocket:
         reader, writer = await self._connect()
         self._open.add(writer)
         try:
-            yield await _converse(reader, writer, head + data, upload, timeout_s)
+            yield await _exchange(reader, writer, head + data, upload, timeout_s)
         finally:
             self._open.discard(writer)
             writer.transport.abort()
@@ -280,7 +280,7 @@ class _Reader(asyncio.StreamReader):
             super().set_exception(exc)
 
 
-async def _converse(
+async def _exchange(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
     head: bytes,
@@ -293,10 +293,10 @@ async def _converse(
             writer.write(head)
             await writer.drain()
             if upload is None:
-                return await _answer(reader, writer)
+                return await _read_response(reader, writer)
             # Sending has no limit; the answer is due after it.
             limit.reschedule(None)
-            return await _send_and_answer(
+            return await _upload_and_read_response(
                 reader, writer, upload, lambda: limit.reschedule(loop.time() + timeout_s)
             )
     except TimeoutError as err:
@@ -314,7 +314,9 @@ def _request_head(
     return ("\r\n".join(lines) + "\r\n\r\n").encode("ascii")
 
 
-async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> EngineStream:
+async def _read_response(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> EngineStream:
     head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
     status_line, *lines = head.strip().split("\r\n")
     parts = status_line.split(" ", 2)
@@ -326,15 +328,15 @@ async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
     )
 
 
-async def _send_and_answer(
+async def _upload_and_read_response(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
     upload: AsyncIterator[bytes],
     sent: Callable[[], None],
 ) -> EngineStream:
-    """Send the upload and read the answer, which comes early if the engine refuses."""
+    """Send the upload and read the response, which comes early if the engine refuses."""
     sending = asyncio.create_task(_send(writer, upload))
-    answering = asyncio.create_task(_answer(reader, writer))
+    answering = asyncio.create_task(_read_response(reader, writer))
     try:
         await asyncio.wait({sending, answering}, return_when=asyncio.FIRST_COMPLETED)
         if not answering.done():

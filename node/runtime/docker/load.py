@@ -1,8 +1,8 @@
-"""Loads images that come as an archive of `docker save` instead of from a registry.
+"""Loads an image from a `docker save` archive instead of pulling it from a registry.
 
-With containerd's image store an engine identifies an image by its manifest, and makes a new one for
-an archive of an older engine. There its answer that it has loaded the name counts, and its own id
-is remembered beside the expected one.
+With the containerd image store, an engine identifies an image by its manifest and generates a new
+one for an archive from an older engine, so the id differs. There the engine's confirmation that it
+loaded the name counts, and its id is remembered alongside the expected one.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ async def load_image(
         chunks: The archive.
         loaded: The engine's own ids of images loaded before, by name and expected id; updated.
     """
-    before = await _id_of(client, reference)
+    before = await _find_image_id(client, reference)
     if is_meant(reference, image_id, before) or (
         before and loaded.get((reference, image_id)) == before
     ):
@@ -54,38 +54,38 @@ async def load_image(
         "/images/load",
         query={"quiet": "1"},
         headers={"Content-Type": "application/x-tar"},
-        upload=_joined(first, chunks),
+        upload=_prepend(first, chunks),
         answer_timeout_s=UNPACK_S,
     ) as stream:
         problem, names = await load_outcome(stream)
-    found = await _id_of(client, reference)
-    if is_meant(reference, image_id, found):
+    loaded_id = await _find_image_id(client, reference)
+    if is_meant(reference, image_id, loaded_id):
         return
-    if found and reference in names and await _is_by_manifest(client, reference):
-        loaded[reference, image_id] = found
+    if loaded_id and reference in names and await _uses_manifest_ids(client, reference):
+        loaded[reference, image_id] = loaded_id
         if len(loaded) > LOADED_MAX:
             del loaded[next(iter(loaded))]
         return
-    told = problem or f"the archive contains {found or 'no such image'}, not {image_id}"
-    raise InvalidRequest(f"image {reference}: {told}")
+    cause = problem or f"the archive contains {loaded_id or 'no such image'}, not {image_id}"
+    raise InvalidRequest(f"image {reference}: {cause}")
 
 
-async def _joined(first: bytes, others: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+async def _prepend(first: bytes, others: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     yield first
     async for chunk in others:
         yield chunk
 
 
-async def _id_of(client: EngineClient, reference: str) -> str:
+async def _find_image_id(client: EngineClient, reference: str) -> str:
     """Return the engine's id of an image; empty: it has none of that name."""
-    found = await find_image(client, reference)
-    return "" if found is None else str(found["Id"])
+    image = await find_image(client, reference)
+    return "" if image is None else str(image["Id"])
 
 
-async def _is_by_manifest(client: EngineClient, reference: str) -> bool:
+async def _uses_manifest_ids(client: EngineClient, reference: str) -> bool:
     """Return whether the engine identifies an image by the digest of its manifest."""
     image = await find_image(client, reference) or {}
-    digests = [str(each).partition("@")[2] for each in image.get("RepoDigests") or ()]
+    digests = [str(repo_digest).partition("@")[2] for repo_digest in image.get("RepoDigests") or ()]
     return image.get("Id") in digests
 
 
@@ -99,10 +99,10 @@ async def load_outcome(stream: EngineStream) -> tuple[str, frozenset[str]]:
     problem, names = "", set()
     while line := await stream.line():
         try:
-            said = json.loads(line)
+            message = json.loads(line)
         except ValueError:
             continue
-        if isinstance(said, dict):
-            problem = error_in(said) or problem
-            names.add(str(said.get("stream") or "").strip().removeprefix("Loaded image: "))
+        if isinstance(message, dict):
+            problem = error_in(message) or problem
+            names.add(str(message.get("stream") or "").strip().removeprefix("Loaded image: "))
     return one_line(problem), frozenset(names)

@@ -56,9 +56,9 @@ async def with_own_login(
         entry = await asyncio.to_thread(own_login, registry)
     except DrayError as error:
         return replace(result, message=f"{result.message}; the node's login: {error.message}")
-    own = credentials_in(entry, registry) if entry else None
-    if not isinstance(own, RegistryCredentials) or own == credentials:
+    node_login = credentials_in(entry, registry) if entry else None
+    if not isinstance(node_login, RegistryCredentials) or node_login == credentials:
         return result
-    retried = await request(own)
+    retried = await request(node_login)
     is_denied = isinstance(retried, Refused) and retried.refusal is Refusal.IMAGE_DENIED
     return result if is_denied else retried

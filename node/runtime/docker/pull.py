@@ -1,7 +1,7 @@
-"""Pulls images from registries.
+"""Pulls images from registries, according to their pull policy.
 
-Equal pulls at the same time are one (single flight): the image is fetched once and all callers hear
-of its progress. The flight is cancelled when its last caller is.
+Identical concurrent pulls are merged (single flight): the image is fetched once and all callers get
+its progress. The pull is cancelled when its last caller is.
 """
 
 from __future__ import annotations
@@ -53,12 +53,12 @@ Progress: TypeAlias = Callable[[PullProgress], None]
 async def find_image(client: EngineClient, reference: str) -> Answer | None:
     """Return the engine's description of an image; None: it is not on the node."""
     try:
-        found: Answer = await client.call("GET", f"/images/{in_path(reference)}/json")
+        image: Answer = await client.call("GET", f"/images/{in_path(reference)}/json")
     except EngineRefusal as error:
         if error.status != 404:
             raise
         return None
-    return found
+    return image
 
 
 class LayerProgress:
@@ -70,7 +70,7 @@ class LayerProgress:
         self._unsized: set[str] = set()
 
     def take(self, said: Answer) -> PullProgress | None:
-        """Take a line of the engine's answer; return the sums if it was about a layer."""
+        """Process one progress message; return the totals if it is about a layer."""
         layer, status = said.get("id", ""), str(said.get("status", ""))
         if not layer or status.startswith("Pulling from"):
             return None
@@ -88,21 +88,21 @@ class LayerProgress:
         else:
             self._unsized.discard(layer)
         self._bytes[layer] = (done, total)
-        return self._sums()
+        return self._totals()
 
     def finish(self) -> PullProgress | None:
-        """Take the end of a successful pull; return the sums if they changed.
+        """Mark all layers as complete after a successful pull; return the totals if changed.
 
-        With containerd's store Docker 26 does not report the end of every layer.
+        With the containerd image store, Docker 26 does not report the end of every layer.
         """
         if self._done.issuperset(self._bytes):
             return None
         self._done.update(self._bytes)
         self._unsized.clear()
         self._bytes = {layer: (total, total) for layer, (_, total) in self._bytes.items()}
-        return self._sums()
+        return self._totals()
 
-    def _sums(self) -> PullProgress:
+    def _totals(self) -> PullProgress:
         return PullProgress(
             layers_done=len(self._done),
             layers_total=len(self._bytes),
@@ -151,7 +151,7 @@ class Puller:
         flight = self._flights.get(key)
         if flight is None:
             flight = self._flights[key] = _Flight()
-            flight.task = asyncio.create_task(self._fly(key, flight), name="docker-pull")
+            flight.task = asyncio.create_task(self._run_flight(key, flight), name="docker-pull")
         assert flight.task is not None
         flight.waiting += 1
         if progress is not None:
@@ -168,26 +168,26 @@ class Puller:
             if progress is not None:
                 flight.listeners.remove(progress)
             if flight.waiting == 0:
-                await self._end(key, flight)
+                await self._end_flight(key, flight)
 
     async def close(self) -> None:
         """Cancel all pulls; their callers get `Unavailable`."""
         for key, flight in tuple(self._flights.items()):
-            await self._end(key, flight)
+            await self._end_flight(key, flight)
 
-    async def _end(self, key: _Key, flight: _Flight) -> None:
+    async def _end_flight(self, key: _Key, flight: _Flight) -> None:
         if self._flights.get(key) is flight:
             del self._flights[key]
         if flight.task is not None and not flight.task.done():
             flight.task.cancel()
             await asyncio.gather(flight.task, return_exceptions=True)
 
-    async def _fly(self, key: _Key, flight: _Flight) -> Pulled | Refused:
+    async def _run_flight(self, key: _Key, flight: _Flight) -> Pulled | Refused:
         image, credentials = key
         local = await find_image(self._client, image.reference)
         is_usable = local is not None and fits(local, image.platform)
         if image.pull_policy is PullPolicy.NEVER and not is_usable:
-            return _absent(image, local)
+            return _refuse_missing(image, local)
         if local is not None and is_usable and not await self._is_due(image, local):
             return Pulled(local["Id"], fetched=False, platform=_platform(local))
         flight.report(PullProgress(0, 0, 0, 0, has_sizes=False))
@@ -204,7 +204,7 @@ class Puller:
         if fetched is None:
             text = f"{image.reference} was removed while it was being pulled"
             return Refused(Refusal.IMAGE_NOT_FOUND, text, retryable=True)
-        await self._note_time(image)
+        await self._refresh_tag_time(image)
         await self._tag_if_missing(image.reference)
         is_new = local is None or local["Id"] != fetched["Id"]
         return Pulled(fetched["Id"], fetched=is_new, platform=_platform(fetched))
@@ -231,7 +231,7 @@ class Puller:
             path = f"/images/{in_path(reference)}/tag"
             await self._client.call("POST", path, query={"repo": name, "tag": tag})
 
-    async def _note_time(self, image: ImageOptions) -> None:
+    async def _refresh_tag_time(self, image: ImageOptions) -> None:
         """Tag the image again: the engine keeps the time of tags, and none of pulls."""
         if image.pull_policy is not PullPolicy.REFRESH or "@" in image.reference:
             return
@@ -240,7 +240,7 @@ class Puller:
         await self._client.call("POST", path, query={"repo": name, "tag": tag})
 
     async def _fetch(
-        self, image: ImageOptions, credentials: RegistryCredentials | None, tell: Progress
+        self, image: ImageOptions, credentials: RegistryCredentials | None, report: Progress
     ) -> Refused | None:
         name, tag = name_and_tag(image.reference)
         query = {"fromImage": name, "tag": tag}
@@ -256,29 +256,29 @@ class Puller:
             ) as stream:
                 if stream.status >= 400:
                     return refused_pull(stream.status, await stream.refusal())
-                return await self._follow(stream, tell)
+                return await self._follow(stream, report)
         except (DeadlineExceeded, TimeoutError):
             await self._client.version()  # raises if it is the engine that does not answer
             text = f"{image.reference}: the registry sent nothing for {self._silence_max_s:g} s"
             return Refused(Refusal.REGISTRY_UNREACHABLE, text, retryable=True)
 
-    async def _follow(self, stream: EngineStream, tell: Progress) -> Refused | None:
+    async def _follow(self, stream: EngineStream, report: Progress) -> Refused | None:
         layers = LayerProgress()
         while True:
             async with asyncio.timeout(self._silence_max_s):
                 line = await stream.line()
             if not line:
                 if (progress := layers.finish()) is not None:
-                    tell(progress)
+                    report(progress)
                 return None
             try:
-                said = json.loads(line)
+                message = json.loads(line)
             except ValueError as err:
                 raise PeerMisbehaved("the Docker Engine sent progress that is not JSON") from err
-            if problem := error_in(said):
+            if problem := error_in(message):
                 return refused_pull(0, problem)
-            if (progress := layers.take(said)) is not None:
-                tell(progress)
+            if (progress := layers.take(message)) is not None:
+                report(progress)
 
 
 def name_and_tag(reference: str) -> tuple[str, str]:
@@ -294,9 +294,9 @@ def fits(local: Answer, platform: str) -> bool:
     """Return whether a local image has the requested platform; empty: any."""
     if not platform:
         return True
-    own = (local.get("Os", ""), local.get("Architecture", ""), local.get("Variant", ""))
+    image_platform = (local.get("Os", ""), local.get("Architecture", ""), local.get("Variant", ""))
     wanted = platform.split("/")
-    return all(want == have for want, have in zip(wanted, own, strict=False) if have)
+    return all(want == have for want, have in zip(wanted, image_platform, strict=False) if have)
 
 
 def _platform(local: Answer) -> str:
@@ -305,7 +305,7 @@ def _platform(local: Answer) -> str:
     return f"{system}/{architecture}" if system and architecture else ""
 
 
-def _absent(image: ImageOptions, local: Answer | None) -> Refused:
+def _refuse_missing(image: ImageOptions, local: Answer | None) -> Refused:
     if local is None:
         text = f"{image.reference} is not on this node, and its pull policy is never"
         return Refused(Refusal.IMAGE_NOT_FOUND, text)

@@ -1,4 +1,4 @@
-"""Reads what the Docker Engine stores, and gives access to volumes that no container mounts."""
+"""Lists the Docker Engine's images and volumes, and opens volumes through a helper container."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ TYPED_FROM: Final = (1, 42)  # the version of the API that reads the sizes of vo
 IMAGE: Final = "dray/volume-access"  # an image without files, made where it is missing
 LABEL: Final = "dray.volume-access"
 _EMPTY_TAR: Final = bytes(1024)
-# What a daemon that was killed has left is told from what this one uses.
-_OWN: Final = secrets.token_hex(8)
+# Tells this daemon's helper containers from those left by a killed daemon.
+_DAEMON_TOKEN: Final = secrets.token_hex(8)
 
 
 async def read_storage(client: EngineClient, *, with_sizes: bool) -> StorageAnswer:
@@ -35,33 +35,33 @@ async def read_storage(client: EngineClient, *, with_sizes: bool) -> StorageAnsw
         client.call("GET", "/volumes"),
         client.call("GET", "/containers/json", query={"all": "1"}),
     )
-    usage = await _usage(client) if with_sizes else {}
-    users = await _without_left(client, containers)
+    usage = await _read_disk_usage(client) if with_sizes else {}
+    users = await _remove_stale_helpers(client, containers)
     return storage_from(images, volumes.get("Volumes") or (), users, usage)
 
 
-async def _without_left(client: EngineClient, containers: Iterable[Answer]) -> list[Answer]:
-    """Remove what a daemon that was killed has left, which holds volumes; return the others."""
+async def _remove_stale_helpers(client: EngineClient, containers: Iterable[Answer]) -> list[Answer]:
+    """Remove a killed daemon's helper containers, which pin volumes; return the others."""
     kept = []
-    for each in containers:
-        if (each.get("Labels") or {}).get(LABEL, _OWN) == _OWN:
-            kept.append(each)
+    for container in containers:
+        if (container.get("Labels") or {}).get(LABEL, _DAEMON_TOKEN) == _DAEMON_TOKEN:
+            kept.append(container)
         else:
-            await _remove(client, each["Id"])
+            await _remove(client, container["Id"])
     return kept
 
 
-async def _usage(client: EngineClient) -> dict[str, Any]:
-    """Return the sizes that the engine finds out in time."""
+async def _read_disk_usage(client: EngineClient) -> dict[str, Any]:
+    """Return the disk usage figures that the engine computes before the timeout."""
     kinds = ("image", "volume", "build-cache") if await client.api() >= TYPED_FROM else ("",)
-    found: dict[str, Any] = {}
+    sizes: dict[str, Any] = {}
     for kind in kinds:
         with contextlib.suppress(DeadlineExceeded):
             usage = await client.call("GET", "/system/df", query={"type": kind} if kind else None)
-            found |= {name: value for name, value in usage.items() if value is not None}
+            sizes |= {name: value for name, value in usage.items() if value is not None}
             if kind == "build-cache":
-                found.setdefault("BuildCache", [])
-    return found
+                sizes.setdefault("BuildCache", [])
+    return sizes
 
 
 async def volume_directory(client: EngineClient, name: str) -> str:
@@ -83,12 +83,12 @@ async def _inspect_volume(client: EngineClient, name: str) -> Answer:
 async def open_volume(client: EngineClient, name: str) -> AsyncIterator[str]:
     """Give a container that mounts a volume and never runs; see `Runtime.open_volume`."""
     await _inspect_volume(client, name)
-    await _make_image(client)
+    await _ensure_helper_image(client)
     mount = {"Type": "volume", "Source": name, "Target": VOLUME_PATH}
     body: Fields = {
         "Image": IMAGE,
         "Cmd": ["never-runs"],
-        "Labels": {LABEL: _OWN},
+        "Labels": {LABEL: _DAEMON_TOKEN},
         "HostConfig": {
             "Mounts": [{**mount, "VolumeOptions": {"NoCopy": True}}],
             "NetworkMode": "none",
@@ -97,17 +97,17 @@ async def open_volume(client: EngineClient, name: str) -> AsyncIterator[str]:
         },
     }
     try:
-        made = await client.call("POST", "/containers/create", body=body, blames_request=True)
+        created = await client.call("POST", "/containers/create", body=body, blames_request=True)
     except EngineRefusal as error:
         raise FailedPrecondition(f"cannot open volume {name}: {one_line(error.message)}") from error
     try:
-        yield str(made["Id"])
+        yield str(created["Id"])
     finally:
-        await _remove(client, made["Id"])
+        await _remove(client, created["Id"])
 
 
-async def _make_image(client: EngineClient) -> None:
-    """Make the image unless it is there."""
+async def _ensure_helper_image(client: EngineClient) -> None:
+    """Create the empty helper image if it is missing."""
     with contextlib.suppress(EngineRefusal):
         await client.call("GET", f"/images/{IMAGE}/json")
         return

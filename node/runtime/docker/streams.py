@@ -1,4 +1,4 @@
-"""Logs, exec sessions and file archives of the Docker Engine."""
+"""Streams container logs, exec sessions and tar archives from and to the Docker Engine."""
 
 from __future__ import annotations
 
@@ -63,12 +63,12 @@ async def open_logs(
     except EngineRefusal as error:
         if error.status != 404:
             raise
-        yield _nothing()
+        yield _empty_log()
         return
     path = f"/containers/{container_id}/logs"
     async with client.stream("GET", path, query=_log_query(query)) as stream:
         if stream.status == 404:
-            yield _nothing()
+            yield _empty_log()
         elif stream.status >= 400:
             raise await _log_error(stream)
         elif inspected["Config"]["Tty"]:
@@ -77,7 +77,7 @@ async def open_logs(
             yield wanted_lines(framed_lines(stream), query)
 
 
-async def _nothing() -> AsyncIterator[LogChunk]:
+async def _empty_log() -> AsyncIterator[LogChunk]:
     """Yield nothing."""
     chunks: tuple[LogChunk, ...] = ()
     for chunk in chunks:
@@ -123,7 +123,7 @@ async def framed_lines(stream: EngineStream) -> AsyncIterator[LogChunk]:
         if length > _LOG_FRAME_BYTES_MAX or number not in _STREAMS:
             raise PeerMisbehaved(f"the Docker Engine sent a log frame ({number}, {length} bytes)")
         frame = await stream.exactly(length)
-        for chunk in _chunks(_STREAMS[number], frame):
+        for chunk in _split_message(_STREAMS[number], frame):
             yield chunk
 
 
@@ -141,11 +141,11 @@ async def terminal_lines(stream: EngineStream) -> AsyncIterator[LogChunk]:
         is_whole = data.endswith(b"\n")
         # A terminal ends its lines with "\r\n".
         data = data.removesuffix(b"\n").removesuffix(b"\r") + (b"\n" if is_whole else b"")
-        for chunk in _chunks(LogStream.STDOUT, stamp + data):
+        for chunk in _split_message(LogStream.STDOUT, stamp + data):
             yield chunk
 
 
-def _chunks(origin: LogStream, message: bytes) -> list[LogChunk]:
+def _split_message(origin: LogStream, message: bytes) -> list[LogChunk]:
     """Return a message of the log in chunks of at most 64 KiB."""
     stamp, _, data = message.partition(b" ")
     unix_ns = unix_ns_from_text(stamp.decode("ascii", "replace"))
@@ -203,7 +203,7 @@ class DockerExec:
                 await self._client.call("POST", f"/exec/{self._exec_id}/resize", query=size)
             except (EngineRefusal, Unavailable):
                 # The engine refuses until the command runs, shortly after the start's answer.
-                if await self._ended() is not None:
+                if await self._poll_exit_code() is not None:
                     return
             else:
                 return
@@ -212,7 +212,7 @@ class DockerExec:
     async def exit_code(self) -> int:
         """Return the exit status; waits for the end."""
         pause_s = _EXEC_POLL_MIN_S
-        while (status := await self._ended()) is None:
+        while (status := await self._poll_exit_code()) is None:
             if self._is_over.is_set():
                 # The engine sets the status shortly after the output's end.
                 await asyncio.sleep(pause_s)
@@ -227,20 +227,20 @@ class DockerExec:
     async def send_signal(self, signal: str) -> None:
         """Send a signal to the command's process, as the engine sees it."""
         number = signal_number(signal)
-        found = await self._client.call("GET", f"/exec/{self._exec_id}/json")
-        pid = int(found.get("Pid") or 0)
-        if found["Running"] and pid > 0:
-            await asyncio.to_thread(_kill, pid, number, str(found["ContainerID"]))
+        details = await self._client.call("GET", f"/exec/{self._exec_id}/json")
+        pid = int(details.get("Pid") or 0)
+        if details["Running"] and pid > 0:
+            await asyncio.to_thread(_kill, pid, number, str(details["ContainerID"]))
 
-    async def _ended(self) -> int | None:
+    async def _poll_exit_code(self) -> int | None:
         try:
-            found = await self._client.call("GET", f"/exec/{self._exec_id}/json")
+            details = await self._client.call("GET", f"/exec/{self._exec_id}/json")
         except EngineRefusal as err:
             if err.status != 404:
                 raise
             raise NotFound("the container of this command is gone") from err
-        code = found["ExitCode"]
-        return None if found["Running"] or code is None else int(code)
+        code = details["ExitCode"]
+        return None if details["Running"] or code is None else int(code)
 
 
 def _kill(pid: int, number: int, container_id: str) -> None:
@@ -265,7 +265,7 @@ async def open_exec(
     client: EngineClient, container_id: str, request: ExecRequest
 ) -> AsyncIterator[DockerExec]:
     """Run a command inside a container; see `Runtime.exec`."""
-    exec_id = await _made_exec(client, container_id, request)
+    exec_id = await _create_exec(client, container_id, request)
     async with client.stream(
         "POST",
         f"/exec/{exec_id}/start",
@@ -281,7 +281,7 @@ async def open_exec(
         yield session
 
 
-async def _made_exec(client: EngineClient, container_id: str, request: ExecRequest) -> str:
+async def _create_exec(client: EngineClient, container_id: str, request: ExecRequest) -> str:
     body: Fields = {
         "Cmd": request.command,
         "Env": [f"{name}={value}" for name, value in request.environment],
@@ -294,11 +294,11 @@ async def _made_exec(client: EngineClient, container_id: str, request: ExecReque
         "AttachStderr": True,
     }
     try:
-        made = await client.call("POST", f"/containers/{container_id}/exec", body=body)
+        created = await client.call("POST", f"/containers/{container_id}/exec", body=body)
     except EngineRefusal as err:
         text = one_line(err.message)
         raise (NotFound if err.status in (404, 409) else InvalidRequest)(text) from err
-    return str(made["Id"])
+    return str(created["Id"])
 
 
 # ---- archives ------------------------------------------------------------------------------------
@@ -316,11 +316,11 @@ async def open_archive(
     async with client.stream("GET", target, query={"path": path}) as stream:
         if stream.status >= 400:
             text = one_line(await stream.refusal())
-            raise _not_there(path, text) if stream.status == 404 else Unavailable(text)
-        yield _pieces(stream)
+            raise _make_not_found(path, text) if stream.status == 404 else Unavailable(text)
+        yield _iter_body(stream)
 
 
-def _not_there(path: str, text: str) -> NotFound:
+def _make_not_found(path: str, text: str) -> NotFound:
     """Return the error for a missing path, without the container's id that Docker names."""
     is_path = text.startswith("Could not find the file ")
     return NotFound(f"there is no {path} in the container" if is_path else text)
@@ -329,13 +329,13 @@ def _not_there(path: str, text: str) -> NotFound:
 def _link_target(stat: str) -> str:
     """Return the target of a symbolic link, resolved by the engine; empty: the path is no link."""
     try:
-        found = json.loads(base64.b64decode(stat, validate=True))
+        path_stat = json.loads(base64.b64decode(stat, validate=True))
     except ValueError:
         return ""  # there is no such path, which reading it reports
-    return str(found.get("linkTarget") or "") if isinstance(found, dict) else ""
+    return str(path_stat.get("linkTarget") or "") if isinstance(path_stat, dict) else ""
 
 
-async def _pieces(stream: EngineStream) -> AsyncIterator[bytes]:
+async def _iter_body(stream: EngineStream) -> AsyncIterator[bytes]:
     while piece := await stream.read():
         yield piece
 
@@ -343,7 +343,7 @@ async def _pieces(stream: EngineStream) -> AsyncIterator[bytes]:
 async def send_archive(
     client: EngineClient, container_id: str, path: str, chunks: AsyncIterator[bytes]
 ) -> None:
-    """Unpack a tar stream into a folder of a container; see `Runtime.write_archive`."""
+    """Unpack a tar stream into a directory of a container; see `Runtime.write_archive`."""
     async with client.stream(
         "PUT",
         f"/containers/{container_id}/archive",
@@ -356,7 +356,7 @@ async def send_archive(
             return
         text = one_line(await stream.refusal())
         if stream.status == 404:
-            raise _not_there(path, text)
+            raise _make_not_found(path, text)
         if "cannot overwrite" in text:
             raise FailedPrecondition(
                 text, hint="a copy never replaces a directory with a file, or the reverse"

@@ -1,1 +1,1 @@
-"""Builds requests to the Docker Engine and interprets its answers. Pure."""
+"""Pure logic that builds Docker Engine API requests and parses their responses."""

@@ -1,4 +1,4 @@
-"""Classifies the Docker Engine's refusals by their messages. Pure.
+"""Classifies Docker Engine errors by their messages, and decides which can be retried.
 
 The engine answers with a status and a message, and only the message tells the causes apart. The
 patterns below match Docker 20.10 to 29 with runc; an unknown message is `OTHER`, or `INVALID` with
@@ -25,7 +25,7 @@ _FORMAT_HINT: Final = (
 )
 
 # (pattern, refusal, whether to try again). The first match wins: special cases come first.
-_SENTENCES: Final[tuple[tuple[str, Refusal, bool], ...]] = (
+_ERROR_PATTERNS: Final[tuple[tuple[str, Refusal, bool], ...]] = (
     (r"no space left on device|disk quota exceeded", Refusal.DISK_FULL, True),
     (r"does not (match|provide) the specified platform", Refusal.WRONG_PLATFORM, False),
     (r"no matching manifest for|no match for platform", Refusal.WRONG_PLATFORM, False),
@@ -64,7 +64,7 @@ _HTTP: Final = r"\b(?:unexpected (?:http )?status\b.*|parsing http) "  # before 
 
 _NAME: Final = re.compile(r"\S+/\S{2,}")  # an image's name or an address, but not "i/o"
 # An image may be called "denied" or "eof", so names are removed before these are searched.
-_PULL_SENTENCES: Final[tuple[tuple[str, Refusal, bool], ...]] = (
+_PULL_ERROR_PATTERNS: Final[tuple[tuple[str, Refusal, bool], ...]] = (
     (r"no space left on device|disk quota exceeded", Refusal.DISK_FULL, True),
     (
         r"no matching manifest for|no match for platform"
@@ -113,9 +113,9 @@ def refused(status: int, message: str, *, container_id: str = "") -> Refused:
         container_id: The container of the call, to tell its absence from that of another one that
             it refers to.
     """
-    found = _lookup(_SENTENCES, message)
-    if found is not None:
-        return found
+    classified = _match_patterns(_ERROR_PATTERNS, message)
+    if classified is not None:
+        return classified
     text = one_line(message)
     if re.search(r"no such container", message, re.IGNORECASE):
         is_own = bool(container_id) and container_id in message
@@ -132,11 +132,11 @@ def refused_pull(status: int, message: str) -> Refused:
         status: HTTP status; 0: the message came during the pull.
         message: The engine's message, which often is the registry's.
     """
-    found = _lookup(_PULL_SENTENCES, message, _NAME.sub("", message))
-    if status in _DENIED and (found is None or found.retryable):
+    classified = _match_patterns(_PULL_ERROR_PATTERNS, message, _NAME.sub("", message))
+    if status in _DENIED and (classified is None or classified.retryable):
         return Refused(Refusal.IMAGE_DENIED, one_line(message))
-    if found is not None:
-        return found
+    if classified is not None:
+        return classified
     kind = Refusal.INVALID if status == _BAD_REQUEST else Refusal.OTHER
     return Refused(kind, one_line(message))
 
@@ -147,17 +147,17 @@ def one_line(message: str) -> str:
     return text if len(text) <= MESSAGE_LENGTH_MAX else text[: MESSAGE_LENGTH_MAX - 1] + "…"
 
 
-def _lookup(
-    sentences: tuple[tuple[str, Refusal, bool], ...], message: str, searched: str = ""
+def _match_patterns(
+    patterns: tuple[tuple[str, Refusal, bool], ...], message: str, searched: str = ""
 ) -> Refused | None:
     """Return the refusal of the first pattern found in a message; `searched` replaces its text."""
-    for pattern, refusal, retryable in sentences:
+    for pattern, refusal, retryable in patterns:
         if re.search(pattern, searched or message, re.IGNORECASE):
-            return Refused(refusal, _explained(message), retryable)
+            return Refused(refusal, _add_hint(message), retryable)
     return None
 
 
-def _explained(message: str) -> str:
+def _add_hint(message: str) -> str:
     """Return a message on one line, with a hint for "exec format error"."""
     if "exec format error" not in message:
         return one_line(message)
