@@ -60,7 +60,7 @@ _STATUSES: Final = {
     ExitCode.REFUSED: "Failed or refused, because of the request, the cluster or the environment.",
     ExitCode.USAGE: "Invalid command line or settings; nothing was sent.",
     ExitCode.ROLLED_BACK: "The change failed and was rolled back.",
-    ExitCode.TIMED_OUT: "Timeout; the operation continues in the cluster.",
+    ExitCode.TIMED_OUT: "Timeout, or a node is down; the operation continues in the cluster.",
     ExitCode.INTERRUPTED: "Ctrl-C.",
     ExitCode.OUTPUT_CLOSED: "The output pipe was closed.",
 }
