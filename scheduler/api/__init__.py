@@ -1,1 +1,1 @@
-"""The users' API: what people, the CLI and programs ask of any scheduler."""
+"""Implements `ClusterService`, the gRPC API that every scheduler serves to clients."""

@@ -1,4 +1,4 @@
-"""Answers the calls about who takes part: joining, certificates, tokens and users."""
+"""Handles the membership RPCs: joining, certificate renewal, join tokens and users."""
 
 from __future__ import annotations
 
@@ -40,16 +40,16 @@ _PEM_BYTES_MAX = 4_096
 
 
 class Admission:
-    """The calls of one scheduler about who takes part in the cluster."""
+    """One scheduler's handlers of the membership RPCs."""
 
     def __init__(self, environment: Environment, states: States, writes: Writes) -> None:
-        """Write by `writes`."""
+        """Store the dependencies; all changes go through `writes`."""
         self._environment = environment
         self._states = states
         self._writes = writes
 
     async def join(self, request: cluster_pb2.JoinRequest) -> Answer:
-        """Let a machine or a person in."""
+        """Redeem a join token: issue a certificate to a node or a user."""
         certificates = self._environment.issuer()
         snapshot = self._environment.mirror.snapshot
         caller = Identity.parse(request.header.caller)
@@ -76,17 +76,17 @@ class Admission:
                 return used
             return access.register_node(used, identity.name, name, call)
 
-        answer = await self._writes.carry_out(request, draft)
+        result = await self._writes.carry_out(request, draft)
         if token.kind is not TokenKind.MANAGER:
-            return answer
-        # Beside the stored reply, which must hold no key.
+            return result
+        # Added afterwards, because the reply is stored and must not contain keys.
         keys = self._manager_keys(certificates)
         return dataclasses.replace(
-            answer, reply=dataclasses.replace(answer.reply, manager_keys=keys)
+            result, reply=dataclasses.replace(result.reply, manager_keys=keys)
         )
 
     async def renew_certificate(self, request: cluster_pb2.RenewCertificateRequest) -> Answer:
-        """Sign a new certificate for whoever asks."""
+        """Issue a new certificate to the calling node or user."""
         certificates = self._environment.issuer()
         caller = Identity.parse(request.header.caller)
         state = self._states.current()
@@ -101,18 +101,18 @@ class Admission:
             authorities=certificates.trusted,
         )
         if caller.kind is IdentityKind.USER:
-            with contextlib.suppress(DrayError):  # it is for people to look at
+            with contextlib.suppress(DrayError):  # the timestamp is only informational
                 note = access.certified(state.snapshot, caller.name, state.now_unix_s)
                 await self._environment.store.commit(note)
         return Answer(reply, state)
 
     async def create_token(self, request: cluster_pb2.CreateTokenRequest) -> Answer:
-        """Let machines or a person join with a token."""
+        """Register a join token for nodes or a user."""
         certificates = self._environment.issuer()
         caller = Identity.parse(request.header.caller)
         kind = _token_kind(request.kind)
         snapshot = self._environment.mirror.snapshot
-        self._check_may_give(caller, kind, snapshot)
+        self._check_may_create_token(caller, kind, snapshot)
         by = caller.name if caller else ""
         token = JoinToken(_token_id(request.certificate), kind, request.user, created_by=by)
         record = TokenRecord(token, request.certificate)
@@ -126,17 +126,19 @@ class Admission:
         return await self._writes.carry_out(request, draft)
 
     async def list_tokens(self, _: cluster_pb2.ListTokensRequest) -> Answer:
-        """List the tokens that still admit somebody."""
+        """List the join tokens that are still valid."""
         state = self._states.current()
         now_unix_s = self._environment.clock.unix_s()
         tokens = [
-            each.token for each in state.snapshot.tokens.values() if each.token.admits(now_unix_s)
+            record.token
+            for record in state.snapshot.tokens.values()
+            if record.token.admits(now_unix_s)
         ]
-        tokens.sort(key=lambda each: -each.created_unix_s)
+        tokens.sort(key=lambda token: -token.created_unix_s)
         return Answer(ListTokensResponse(tokens=tuple(tokens)), state)
 
     async def remove_token(self, request: cluster_pb2.RemoveTokenRequest) -> Answer:
-        """End a token at once."""
+        """Revoke a join token immediately."""
 
         def draft(snapshot: Snapshot, _: Call) -> Draft:
             return access.remove_token(snapshot, request.token_id)
@@ -144,7 +146,7 @@ class Admission:
         return await self._writes.carry_out(request, draft)
 
     async def set_user(self, request: cluster_pb2.SetUserRequest) -> Answer:
-        """Add a user, or change what one may do."""
+        """Add a user, or change a user's role and projects."""
         self._environment.issuer()
         if not request.HasField("user"):
             raise InvalidRequest("user is missing", context={"field": "user"})
@@ -156,7 +158,7 @@ class Admission:
         return await self._writes.carry_out(request, draft)
 
     async def list_users(self, request: cluster_pb2.ListUsersRequest) -> Answer:
-        """List the users by name; whoever is no admin gets themselves alone."""
+        """List the users by name; callers who are not admins see only themselves."""
         state = self._states.current()
         users = tuple(user for _, user in sorted(state.snapshot.users.items()))
         caller = Identity.parse(request.header.caller)
@@ -175,8 +177,10 @@ class Admission:
 
         return await self._writes.carry_out(request, draft)
 
-    def _check_may_give(self, caller: Identity | None, kind: TokenKind, snapshot: Snapshot) -> None:
-        """Refuse a token that would give its maker more than they have."""
+    def _check_may_create_token(
+        self, caller: Identity | None, kind: TokenKind, snapshot: Snapshot
+    ) -> None:
+        """Refuse a token that would grant more access than its creator has."""
         if kind is TokenKind.WORKER or caller is None:
             return
         user = snapshot.users.get(caller.name) if caller.kind is IdentityKind.USER else None
@@ -187,18 +191,18 @@ class Admission:
             )
 
     def _manager_keys(self, certificates: Certificates) -> ManagerKeys:
-        lineage, shown = certificates.store_authority(), self._environment.shown_to_store()
+        lineage, etcd_chain = certificates.store_authority(), self._environment.shown_to_store()
         return ManagerKeys(
             self._environment.sealer.keys,
             lineage.pem,
             key_pem(lineage.authority.key),
             self._environment.store_urls,
-            endorsements_of(lineage.authority, shown) if shown else b"",
+            endorsements_of(lineage.authority, etcd_chain) if etcd_chain else b"",
         )
 
 
 def _identity_of(token: JoinToken, request: cluster_pb2.JoinRequest) -> tuple[Identity, str]:
-    """Return who the caller becomes, and the name for people."""
+    """Return the identity that the caller gets, and its display name."""
     if token.kind is TokenKind.USER:
         return Identity(IdentityKind.USER, token.user), token.user
     if len(request.node_id) != ID_BYTES:

@@ -1,4 +1,4 @@
-"""Answers the calls about the cluster's own authority: which are trusted, and its replacement."""
+"""Handles the RPCs that show and rotate the cluster's certificate authorities (CAs)."""
 
 from __future__ import annotations
 
@@ -23,61 +23,61 @@ __all__ = ["Authorities"]
 
 
 class Authorities:
-    """The calls of one scheduler about the authorities that sign the cluster's certificates."""
+    """One scheduler's handlers of the CA RPCs."""
 
     def __init__(self, environment: Environment, states: States, writes: Writes) -> None:
-        """Write by `writes`."""
+        """Store the dependencies; all changes go through `writes`."""
         self._environment = environment
         self._states = states
         self._writes = writes
 
     async def get(self, _: cluster_pb2.GetAuthorityRequest) -> Answer:
-        """Return which authorities are trusted, and who needs one that no longer signs."""
+        """Return the trusted CAs, and the nodes, users and tokens that depend on an old one."""
         self._environment.issuer()
         state = self._states.current()
         record = state.snapshot.authority
         assert record is not None, "certificates without an authority"
-        left = outdated(state.snapshot, self._observed(), state.now_unix_s)
+        dependents = outdated(state.snapshot, self._observed(), state.now_unix_s)
         reply = GetAuthorityResponse(
             authorities=shown(record, state.now_unix_s),
-            nodes=left.nodes,
-            users=left.users,
-            tokens=left.tokens,
+            nodes=dependents.nodes,
+            users=dependents.users,
+            tokens=dependents.tokens,
             managers=behind(state.snapshot),
         )
         return Answer(reply, state)
 
     async def replace(self, request: cluster_pb2.ReplaceAuthorityRequest) -> Answer:
-        """Make a new authority, which signs from now on, and one for etcd's servers."""
+        """Start a rotation: create a new cluster CA and a new etcd CA."""
         self._environment.issuer()
         now_unix_s = self._environment.clock.unix_s()
-        new, of_store = (
+        cluster_ca, etcd_ca = (
             sealed(Authority.new(now_unix_s), self._environment.sealer, now_unix_s)
             for _ in range(2)
         )
 
         def draft(snapshot: Snapshot, call: Call) -> Draft:
-            return authorities.replace(snapshot, new, of_store, call)
+            return authorities.replace(snapshot, cluster_ca, etcd_ca, call)
 
         return await self._writes.carry_out(request, draft)
 
     async def retire(self, request: cluster_pb2.RetireAuthoritiesRequest) -> Answer:
-        """End the trust in all authorities but the one that signs."""
+        """Stop trusting all CAs except the signing one."""
         self._environment.issuer()
         observed = self._observed()
         caller = Identity.parse(request.header.caller)
         name = caller.name if caller else ""
         members = (await self._environment.store_status()).members
-        away = tuple(each.address for each in members if not each.healthy)
+        unhealthy = tuple(member.address for member in members if not member.healthy)
 
         def draft(snapshot: Snapshot, call: Call) -> Draft:
             return authorities.retire(
-                snapshot, observed, call, caller=name, away=away, force=request.force
+                snapshot, observed, call, caller=name, away=unhealthy, force=request.force
             )
 
         return await self._writes.carry_out(request, draft)
 
     def _observed(self) -> Mapping[NodeId, NodeObservation]:
-        """Return what the leader knows of nodes: only the leader is asked."""
+        """Return the leader's view of nodes; these RPCs are always served by the leader."""
         memory = self._states.current().memory
         return memory.observed.nodes if memory else {}

@@ -1,7 +1,7 @@
-"""Handles what all calls have in common: header checks, one log line, forwarding, and errors.
+"""Middleware for all RPCs: header checks, authorization, logging, forwarding and error mapping.
 
-A call that needs what only the leader knows is forwarded to the leader, once, within a deadline.
-When that fails, a reading call is answered from the store, with everything observed *unknown*.
+A call that needs the leader's in-memory state is forwarded to the leader, once, with a deadline. If
+that fails, a read is served from the store, with all observed state reported as *unknown*.
 """
 
 from __future__ import annotations
@@ -53,16 +53,20 @@ from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["FORWARD_S", "Calls", "ChannelMaker", "Unary", "abort", "forward", "leader_error"]
 
-FORWARD_S: Final = 3.0  # for the leader's answer; a new one is elected within its lease of 5 s
-_SERVICE: Final = "/dray.api.v1.ClusterService/"
+FORWARD_S: Final = 3.0  # a new leader is elected within the lease TTL of 5 s
+_METHOD_PREFIX: Final = "/dray.api.v1.ClusterService/"
 _CHANNELS_MAX: Final = 16  # to former leaders; then all are closed
-_STORE_AWAY: Final = (Unavailable, DeadlineExceeded, AmbiguousWrite)  # it cannot say why itself
+_STORE_UNAVAILABLE_ERRORS: Final = (
+    Unavailable,
+    DeadlineExceeded,
+    AmbiguousWrite,
+)  # it cannot say why itself
 _QUORUM_HINT: Final = (
     "if most managers are down, `dray status` shows it: start them, or if they are lost for good, "
     "run `dray recover-quorum` on one that is left"
 )
 _VERSION_PARTS_MAX: Final = 4
-_NAMED: Final = ("project", "service", "node")
+_LOGGED_FIELDS: Final = ("project", "service", "node")
 _PROJECT_PATHS: Final = (  # where requests name their project
     ("project",),
     ("start", "target", "project"),
@@ -77,14 +81,14 @@ ChannelMaker = Callable[[HostPort], grpc.aio.Channel]
 
 @dataclass(frozen=True, slots=True)
 class Unary:
-    """One call with one request and one reply.
+    """A unary RPC.
 
     Attributes:
         method: Its name.
-        answer: Answers it on this scheduler.
-        is_observed: Its reply contains what only the leader knows.
-        needs_leader: Without the leader it is refused, not answered in part.
-        forward_s: How long the leader may take if the call is forwarded.
+        answer: Handles it on this scheduler.
+        is_observed: Its response includes state that only the leader has.
+        needs_leader: Without a leader it fails, instead of returning a partial response.
+        forward_s: The timeout when it is forwarded to the leader.
     """
 
     method: str
@@ -95,7 +99,7 @@ class Unary:
 
 
 class Calls:
-    """Logs, forwards and refuses the calls of one scheduler."""
+    """Checks, logs and forwards the RPCs of one scheduler, and maps their errors."""
 
     def __init__(self, environment: Environment, states: States, channel_to: ChannelMaker) -> None:
         """Serve in `environment`; open channels to other schedulers by `channel_to`."""
@@ -103,26 +107,28 @@ class Calls:
         self._states = states
         self._channel_to = channel_to
         self._channels: dict[HostPort, grpc.aio.Channel] = {}
-        self._former: dict[HostPort, grpc.aio.Channel] = {}  # their calls go on
-        self._shown = b""  # the certificate that `_channels` were opened with
+        self._old_channels: dict[
+            HostPort, grpc.aio.Channel
+        ] = {}  # calls in flight on these continue
+        self._channel_certificate = b""  # the certificate that `_channels` were opened with
 
     async def close(self) -> None:
-        """End the channels to other schedulers."""
-        channels = [*self._channels.values(), *self._former.values()]
-        self._channels, self._former = {}, {}
+        """Close the channels to other schedulers."""
+        channels = [*self._channels.values(), *self._old_channels.values()]
+        self._channels, self._old_channels = {}, {}
         for channel in channels:
             await channel.close()
 
     async def unary(self, call: Unary, request: Any, context: Any) -> Message:
-        """Answer a call, or refuse it with an `ErrorDetail`."""
+        """Handle a unary call, or abort it with an `ErrorDetail`."""
         environment, is_forwarding = self._environment, False
         try:
             with self.line(call.method, request, context):
                 leader = environment.leader_elsewhere()
                 if call.needs_leader and leader is None and not environment.leads:
                     raise NotLeader("there is no leader to ask", hint="try again in a moment")
-                is_asked = call.is_observed or call.needs_leader or _is_dry_run(request)
-                if is_asked and leader is not None:
+                wants_leader = call.is_observed or call.needs_leader or _is_dry_run(request)
+                if wants_leader and leader is not None:
                     is_forwarding = True
                     forwarded = await self._forward(call, request, leader)
                     is_forwarding = False
@@ -130,12 +136,16 @@ class Calls:
                         return forwarded
                 await self._states.prepare()
                 answer = await call.answer(request)
-                return _bounded(self.message(call.method, answer))
+                return _fit_message_limit(self.message(call.method, answer))
         except DrayError as error:
-            is_own = not is_forwarding and not environment.leads
-            if environment.runs_store and is_own and isinstance(error, (*_STORE_AWAY, NotLeader)):
+            is_local_failure = not is_forwarding and not environment.leads
+            if (
+                environment.runs_store
+                and is_local_failure
+                and isinstance(error, (*_STORE_UNAVAILABLE_ERRORS, NotLeader))
+            ):
                 error.hint = "; ".join(filter(None, (error.hint, _QUORUM_HINT)))
-            if isinstance(error, _STORE_AWAY):
+            if isinstance(error, _STORE_UNAVAILABLE_ERRORS):
                 full = await asyncio.to_thread(environment.full_etcd_disk)
                 if full:
                     error.hint = etcd_disk_text(full, is_own=environment.runs_store)
@@ -155,12 +165,12 @@ class Calls:
 
     @contextlib.contextmanager
     def line(self, method: str, request: Any, context: Any) -> Iterator[CanonicalLine]:
-        """Check the header of a call, and log one line when the call ends.
+        """Authorize a call and check its header, and log one line when it ends.
 
         Raises:
             DrayError: The client means another cluster, or is too old.
         """
-        fields = _fields(request)
+        fields = _log_fields(request)
         environment = self._environment
         with canonical_line(
             environment.log,
@@ -173,7 +183,7 @@ class Calls:
             caller = Caller()
             if environment.callers is not None:
                 caller = environment.callers.identify(request, context)
-            # Another scheduler, which passes a call on, has logged whose it is.
+            # A scheduler that forwards a call has already logged its user.
             if (who := caller.identity) and who.kind is not IdentityKind.SCHEDULER:
                 line.add(user=who.name)
             header = request.header
@@ -214,8 +224,8 @@ class Calls:
             raise NotLeader("there is no leader to ask", hint="try again in a moment")
         reply_type: type[Message] = getattr(cluster_pb2, f"{method}Response")
         open_call: Any = self.channel(leader.address).unary_unary(
-            _SERVICE + method,
-            request_serializer=_serialized,
+            _METHOD_PREFIX + method,
+            request_serializer=_serialize,
             response_deserializer=reply_type.FromString,
         )
         try:
@@ -234,10 +244,12 @@ class Calls:
     def channel(self, address: HostPort) -> grpc.aio.Channel:
         """Return the channel to another scheduler."""
         issuer = self._environment.certificates
-        shown = issuer.calling().cert if issuer else b""
-        if shown != self._shown:  # a channel that connects again would still show the old one
-            self._shown = shown
-            self._former, self._channels = self._channels, {}
+        certificate = issuer.calling().cert if issuer else b""
+        if (
+            certificate != self._channel_certificate
+        ):  # a channel that reconnects would present the old one
+            self._channel_certificate = certificate
+            self._old_channels, self._channels = self._channels, {}
         channel = self._channels.get(address)
         if channel is None:
             if len(self._channels) >= _CHANNELS_MAX:
@@ -246,13 +258,13 @@ class Calls:
         return channel
 
     def open(self, address: HostPort, method: str, *, is_reply_stream: bool) -> Any:
-        """Return a call with a stream of requests at another scheduler."""
+        """Open a client-streaming call to another scheduler."""
         channel = self.channel(address)
         make: Any = channel.stream_stream if is_reply_stream else channel.stream_unary
         reply_type: type[Message] = getattr(cluster_pb2, f"{method}Response")
         return make(
-            _SERVICE + method,
-            request_serializer=_serialized,
+            _METHOD_PREFIX + method,
+            request_serializer=_serialize,
             response_deserializer=reply_type.FromString,
         )()
 
@@ -286,8 +298,8 @@ class Calls:
         """
         reply_type: type[Message] = getattr(cluster_pb2, f"{method}Response")
         open_call: Any = self.channel(leader.address).unary_stream(
-            _SERVICE + method,
-            request_serializer=_serialized,
+            _METHOD_PREFIX + method,
+            request_serializer=_serialize,
             response_deserializer=reply_type.FromString,
         )
         call = open_call(self.forwarded(request))
@@ -307,8 +319,8 @@ class Calls:
         )
 
 
-def _bounded(reply: Message) -> Message:
-    """Return a reply that fits into a message; a long one without the differences of each service.
+def _fit_message_limit(reply: Message) -> Message:
+    """Return a reply that fits in a message, dropping the per-service diffs if necessary.
 
     Raises:
         ResourceExhausted: It is too long even without them.
@@ -326,7 +338,7 @@ def _bounded(reply: Message) -> Message:
 
 
 async def forward(first: Any, requests: AsyncIterator[Any], call: Any) -> None:
-    """Send a user's messages to the leader until they end; the reply tells of failures there."""
+    """Send a client's messages to the leader until they end; the response reports failures."""
     try:
         await call.write(first)
         async for request in requests:
@@ -338,7 +350,7 @@ async def forward(first: Any, requests: AsyncIterator[Any], call: Any) -> None:
 
 
 def leader_error(failure: grpc.aio.AioRpcError) -> DrayError:
-    """Return the error that the leader answered with."""
+    """Convert the leader's gRPC error to a DrayError."""
     detail = None
     for key, value in failure.trailing_metadata() or ():
         if key == ERROR_DETAIL_KEY and isinstance(value, bytes):
@@ -355,12 +367,12 @@ def leader_error(failure: grpc.aio.AioRpcError) -> DrayError:
 
 async def abort(context: Any, error: DrayError) -> NoReturn:
     """End a call with an error."""
-    shown = error
+    reported = error
     if error.code is ErrorCode.INTERNAL and not isinstance(error, InternalError):
-        shown = InternalError(error.message)
-    detail = error_to_proto(shown).SerializeToString()
-    status = _STATUSES[shown.code]
-    await context.abort(status, shown.message, ((ERROR_DETAIL_KEY, detail),))
+        reported = InternalError(error.message)
+    detail = error_to_proto(reported).SerializeToString()
+    status = _STATUSES[reported.code]
+    await context.abort(status, reported.message, ((ERROR_DETAIL_KEY, detail),))
     raise AssertionError("abort returned")
 
 
@@ -372,7 +384,7 @@ _STATUSES: Final[Mapping[ErrorCode, grpc.StatusCode]] = {
 
 
 def _check_header(snapshot: Snapshot, cluster_id: bytes, version: str) -> None:
-    """Refuse a client that means another cluster, or is too old for this one.
+    """Refuse a client that expects another cluster, or is too old for this one.
 
     Raises:
         FailedPrecondition: It is one of the two.
@@ -381,21 +393,21 @@ def _check_header(snapshot: Snapshot, cluster_id: bytes, version: str) -> None:
     if cluster_id:
         if len(cluster_id) != ID_BYTES:
             raise InvalidRequest("header.cluster_id must have 16 bytes, or none")
-        meant = id_text(cluster_id)
-        if meant != snapshot.cluster.cluster_id:
+        expected = id_text(cluster_id)
+        if expected != snapshot.cluster.cluster_id:
             raise FailedPrecondition(
-                f"this is cluster {snapshot.cluster.cluster_id}, not {meant}",
+                f"this is cluster {snapshot.cluster.cluster_id}, not {expected}",
                 hint="name a scheduler of the cluster that you mean with --host",
             )
-    least = snapshot.cluster.min_version
-    if version and least and _ordered(version) < _ordered(least):
+    minimum = snapshot.cluster.min_version
+    if version and minimum and _parse_version(version) < _parse_version(minimum):
         raise FailedPrecondition(
-            f"dray {version} is older than {least}, the oldest version that this cluster accepts",
+            f"dray {version} is older than {minimum}, the oldest version that this cluster accepts",
             hint="upgrade the client",
         )
 
 
-def _ordered(version: str) -> tuple[int, ...]:
+def _parse_version(version: str) -> tuple[int, ...]:
     """Return the numbers at the beginning of a version: "0.3.1.dev0" is (0, 3, 1)."""
     numbers = []
     for part in version.split(".")[:_VERSION_PARTS_MAX]:
@@ -410,11 +422,11 @@ def _is_dry_run(request: Any) -> bool:
     return "write" in request.DESCRIPTOR.fields_by_name and bool(request.write.dry_run)
 
 
-def _fields(request: Any) -> dict[str, object]:
+def _log_fields(request: Any) -> dict[str, object]:
     """Return the fields of a request that its log line contains."""
     fields: dict[str, object] = {
         name: text
-        for name in _NAMED
+        for name in _LOGGED_FIELDS
         if isinstance(text := getattr(request, name, None), str) and text
     }
     project = getattr(getattr(request, "project", None), "name", "")
@@ -429,10 +441,10 @@ def _fields(request: Any) -> dict[str, object]:
 def project_of(request: Any) -> str:
     """Return the project that a call concerns; empty: none, or only its task's id is known."""
     for path in _PROJECT_PATHS:
-        found = request
+        value = request
         for name in path:
-            found = getattr(found, name, None)
-        name = found if isinstance(found, str) else getattr(found, "name", "")
+            value = getattr(value, name, None)
+        name = value if isinstance(value, str) else getattr(value, "name", "")
         if name:
             return str(name)
     return ""
@@ -442,5 +454,5 @@ def _peer(context: Any) -> str:
     return str(context.peer())
 
 
-def _serialized(message: Message) -> bytes:
+def _serialize(message: Message) -> bytes:
     return message.SerializeToString()

@@ -16,14 +16,14 @@ __all__ = ["Contents"]
 
 
 class Contents:
-    """The contents of all projects, in the clear."""
+    """Reads and stores project configs, secrets and credentials, decrypting on read."""
 
     def __init__(self, environment: Environment) -> None:
-        """Read from the environment's store, and open secrets by its sealer."""
+        """Use the environment's store, and its sealer to decrypt secrets."""
         self._environment = environment
 
     async def known(self, spec: ProjectSpec) -> Known:
-        """Read what the project has, and what of other projects it names by `external`."""
+        """Read a project's contents, and those of other projects that it declares `external`."""
         snapshot = self._environment.mirror.snapshot
         record = snapshot.projects.get(spec.name)
         keys = {
@@ -31,15 +31,15 @@ class Contents:
             for ref in (record.contents if record else ())
         }
         external = {
-            *((ContentKind.CONFIG, each.name) for each in spec.configs if each.external),
-            *((ContentKind.SECRET, each.name) for each in spec.secrets if each.external),
+            *((ContentKind.CONFIG, config.name) for config in spec.configs if config.external),
+            *((ContentKind.SECRET, secret.name) for secret in spec.secrets if secret.external),
         }
-        own = prefix_of(Kind.CONTENT, spec.name)
+        own_prefix = prefix_of(Kind.CONTENT, spec.name)
         for key, ref in sorted(snapshot.contents.items()):
-            if (ref.kind, ref.name) in external and not key.startswith(own):
+            if (ref.kind, ref.name) in external and not key.startswith(own_prefix):
                 keys[ref.kind, f"name:{ref.name}"] = key
-        found = {place: await self._read(key) for place, key in keys.items()}
-        return {place: content for place, content in found.items() if content is not None}
+        contents = {name: await self._read(key) for name, key in keys.items()}
+        return {place: content for place, content in contents.items() if content is not None}
 
     async def credentials(self, project: str, registry: str) -> bytes:
         """Return the credentials that a project has for a registry; empty: none."""
@@ -50,8 +50,8 @@ class Contents:
         record = self._environment.mirror.snapshot.projects.get(project)
         for ref in record.contents if record else ():
             if (ref.kind, ref.key) == (kind, key):
-                found = await self._read(content_key(project, ref.kind, ref.key, ref.digest))
-                return found.content if found else None
+                stored = await self._read(content_key(project, ref.kind, ref.key, ref.digest))
+                return stored.content if stored else None
         return None
 
     async def store(self, puts: Iterable[Put]) -> dict[str, StoreRevision]:

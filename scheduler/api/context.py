@@ -1,4 +1,4 @@
-"""Holds what every call works with: the scheduler around the API, and the state to answer from."""
+"""Provides the API handlers' shared dependencies, and the cluster state that they respond from."""
 
 from __future__ import annotations
 
@@ -26,38 +26,36 @@ from dray.views import ResponseHeader
 __all__ = ["WARNINGS_MAX", "Answer", "Environment", "States", "response_header"]
 
 WARNINGS_MAX: Final = 100
-_NODES_AT_ONCE: Final = 20  # of 330 tasks each: 10 ms
-_TASKS_AT_ONCE: Final = 10_000  # counting them takes 10 ms
+_NODES_PER_YIELD: Final = 20  # of 330 tasks each: 10 ms
+_INLINE_TASKS_MAX: Final = 10_000  # counting them takes 10 ms
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
 class Environment:
-    """The scheduler around the API.
+    """The dependencies of the API handlers.
 
     Attributes:
         scheduler_id: This scheduler.
         version: Its version of dray.
-        store: Where writes go.
-        mirror: What is stored.
-        leadership: Who leads, and what is known when it is this one.
-        relays: Open streams to nodes.
-        clock: The time.
-        log: Gets one line a call.
-        ids: Makes ids of tasks that a plan would create.
-        random_bytes: Draws salts and keys.
-        sealer: Seals secrets in the store.
-        rules: The operator's rules of placement; None: there are none.
-        full_etcd_disk: Returns the name of this machine if an etcd on it lacks room; else "".
-        callers: Who may make which call; None: everybody every one.
-        certificates: Issues the cluster's certificates; None: it has no authority of its own.
-        store_urls: Where other machines reach the store; for those that become managers.
-        writes_keys: Whether this scheduler may write the file of its keys of the secrets.
-        remove_member: Takes a machine's etcd out of the store; None: etcd is not dray's to run.
-        shown_to_store: Returns the certificate that this machine shows to etcd, and those beside
-            it, PEM; empty: none.
-        current_status: Returns the status of the servers that etcd has now; None: the settings
-            name them.
+        store: Receives writes.
+        mirror: The in-memory copy of the store.
+        leadership: The current leader, and its in-memory state if it is this scheduler.
+        relays: Opens streams to nodes.
+        clock: The clock.
+        log: Logs one line per call.
+        ids: Generates ids for the tasks of previews.
+        random_bytes: Generates salts and keys.
+        sealer: Encrypts secrets in the store.
+        rules: The operator's placement rules, or None.
+        full_etcd_disk: Returns this host's name if the disk of its etcd is full; else "".
+        callers: Authenticates callers; None: access is unrestricted.
+        certificates: Issues the cluster's certificates; None: the cluster has no CA.
+        store_urls: etcd's URLs, for nodes that join as managers.
+        writes_keys: Whether this scheduler can write its secrets key file.
+        remove_member: Removes a node's etcd member; None with external etcd.
+        shown_to_store: Returns this host's etcd client certificate chain, PEM; empty: none.
+        current_status: Returns the status of etcd's current members; None: the settings list them.
     """
 
     scheduler_id: SchedulerId
@@ -82,12 +80,12 @@ class Environment:
     current_status: Callable[[], Awaitable[StoreStatus]] | None = None
 
     async def store_status(self) -> StoreStatus:
-        """Return the status of every server of the store; one that is silent is reported."""
+        """Return the status of every etcd server, including those that do not respond."""
         return await (self.current_status or self.store.status)()
 
     @property
     def runs_store(self) -> bool:
-        """Whether etcd is dray's to run: each manager then has one of its servers."""
+        """Whether etcd is managed by dray, with one server on each manager."""
         return self.remove_member is not None
 
     @property
@@ -96,10 +94,10 @@ class Environment:
         return self.leadership.memory() is not None
 
     def issuer(self) -> Certificates:
-        """Return what issues the cluster's certificates.
+        """Return the cluster's certificate issuer.
 
         Raises:
-            FailedPrecondition: It has no authority of its own.
+            FailedPrecondition: The cluster has no CA.
         """
         if self.certificates is None:
             raise FailedPrecondition(
@@ -112,19 +110,19 @@ class Environment:
         return self.certificates
 
     def leader_elsewhere(self) -> LeaderInfo | None:
-        """Return who leads, when it is another scheduler than this one."""
+        """Return the leader if it is another scheduler, else None."""
         leader = self.leadership.leader()
         return None if leader is None or leader.scheduler_id == self.scheduler_id else leader
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a call answers.
+    """The result of an RPC handler.
 
     Attributes:
-        reply: A class of `dray.views`; `Calls` adds the header.
-        state: The state that it was made from.
-        warnings: For the user.
+        reply: The response, a class of `dray.views`; `Calls` adds the header.
+        state: The state that it was built from.
+        warnings: Warnings for the user.
     """
 
     reply: Any
@@ -133,7 +131,7 @@ class Answer:
 
 
 class States:
-    """Makes the `State` of a call; the index of tasks is kept from call to call."""
+    """Builds the `State` for a call, reusing the task index between calls."""
 
     def __init__(self, environment: Environment) -> None:
         """Start without an index."""
@@ -143,7 +141,7 @@ class States:
         self._preparing = asyncio.Lock()
 
     def current(self) -> State:
-        """Return the state as it is now. It does not change any more.
+        """Return an immutable view of the current state.
 
         Raises:
             Unavailable: This scheduler has not read the store yet.
@@ -166,29 +164,29 @@ class States:
             while True:
                 snapshot = self._environment.mirror.snapshot
                 behind = index.behind(snapshot)
-                if len(behind) <= _NODES_AT_ONCE:
+                if len(behind) <= _NODES_PER_YIELD:
                     break
                 index = index.copy() if index is before else index
-                index.update(snapshot, behind[:_NODES_AT_ONCE])
+                index.update(snapshot, behind[:_NODES_PER_YIELD])
                 await asyncio.sleep(0)
             if index is not before:
                 self._index = index
 
     async def beside(self, state: State, work: Callable[[State], T]) -> T:
-        """Return what `work` makes of a state; of a large one in a thread.
+        """Run `work` on a state; in a thread if the cluster is large.
 
-        The event loop also answers nodes' pings: it must not wait for a count of a million tasks.
+        The event loop also handles nodes' pings, so it must not block on counting a million tasks.
         """
-        if state.index.task_count <= _TASKS_AT_ONCE:
+        if state.index.task_count <= _INLINE_TASKS_MAX:
             return work(state)
         return await asyncio.to_thread(work, state)
 
     def _newest_index(self) -> TaskIndex:
-        """Return the index to go on from: the leader's, if it has planned since the last call."""
+        """Return the index to update from: the leader's, if it has planned since the last call."""
         memory = self._environment.leadership.memory()
-        found = memory.tasks if memory else None
-        if found is not None and found is not self._leaders_index:
-            self._leaders_index = self._index = found
+        leader_index = memory.tasks if memory else None
+        if leader_index is not None and leader_index is not self._leaders_index:
+            self._leaders_index = self._index = leader_index
         return self._index
 
 
@@ -199,7 +197,7 @@ def response_header(
     is_observed: bool,
     warnings: tuple[str, ...] = (),
 ) -> ResponseHeader:
-    """Return what a reply begins with."""
+    """Return the header of a response."""
     return ResponseHeader(
         snapshot.cluster.cluster_id,
         snapshot.cluster.generation,

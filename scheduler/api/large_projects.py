@@ -1,7 +1,7 @@
-"""Takes and gives projects that are too large for one message, in parts.
+"""Handles the streaming RPCs that apply and return projects too large for one gRPC message.
 
-They are applied by `Writes.apply`, as all others. One is received at a time, so that a few of them
-cannot fill the scheduler's memory.
+They are applied by `Writes.apply`, like all others. Only one is received at a time, so that they
+cannot exhaust the scheduler's memory.
 """
 
 from __future__ import annotations
@@ -36,27 +36,27 @@ from dray.views import GetProjectResponse
 
 __all__ = ["LargeProjects", "parts_of"]
 
-TAKEN_WITHIN_S: Final = 300.0  # a project: others wait for their turn
-_AT_ONCE: Final = 50  # services that are made into messages in one turn of the event loop
+TAKEN_WITHIN_S: Final = 300.0  # per project; other uploads wait meanwhile
+_SERVICES_PER_YIELD: Final = 50  # services encoded between yields to the event loop
 M = TypeVar("M", bound=Message)
 
 
 class LargeProjects:
-    """The calls of one scheduler that take or give a project in parts."""
+    """One scheduler's handlers of the RPCs that stream a project in parts."""
 
     def __init__(
         self, environment: Environment, states: States, calls: Calls, reads: Reads, writes: Writes
     ) -> None:
-        """Write by `writes`; read by `reads` what fits into one message."""
+        """Store the dependencies; `reads` serves projects that fit in one message."""
         self._environment = environment
         self._states = states
         self._calls = calls
         self._reads = reads
         self._writes = writes
-        self._turn = asyncio.Lock()
+        self._upload_lock = asyncio.Lock()
 
     async def apply(self, requests: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
-        """Make a project what its parts say, or say what that would do."""
+        """Apply a project that arrives in parts, or preview the result."""
         try:
             first = (await first_of(requests, "open")).open
             with self._calls.line("ApplyLargeProject", first, context):
@@ -68,24 +68,24 @@ class LargeProjects:
                     async for reply in self._calls.exchange(method, opened, requests, leader):
                         yield reply
                     return
-                async with self._turn:
+                async with self._upload_lock:
                     async with asyncio.timeout(TAKEN_WITHIN_S):
-                        spec, digest = await _gathered(first, requests)
+                        spec, digest = await _receive_project(first, requests)
                     await self._states.prepare()
                     intent = Intent(request_id_of(first.write), "ApplyProject", digest)
                     answer = await self._writes.apply(first, spec, intent)
-                whole: Any = self._calls.message("ApplyProject", answer)
-            for part in parts_of(whole):
+                response: Any = self._calls.message("ApplyProject", answer)
+            for part in parts_of(response):
                 yield cluster_pb2.ApplyLargeProjectResponse(part=part)
         except TimeoutError:
-            limit = f"the project did not arrive within {TAKEN_WITHIN_S:g} s; nothing was changed"
-            await abort(context, DeadlineExceeded(limit))
+            message = f"the project did not arrive within {TAKEN_WITHIN_S:g} s; nothing was changed"
+            await abort(context, DeadlineExceeded(message))
         except DrayError as error:
             await heard_out(requests, context)
             await abort(context, error)
 
     async def get(self, request: Any, context: Any) -> AsyncIterator[Any]:
-        """Return one project, its services by and by."""
+        """Stream one project, a batch of services at a time."""
         try:
             with self._calls.line("GetLargeProject", request, context):
                 leader = self._environment.leader_elsewhere()
@@ -98,20 +98,20 @@ class LargeProjects:
                         return
                     except DrayError as error:
                         if is_begun or not error.retryable:
-                            raise  # else it is answered from what is stored
+                            raise  # otherwise it is served from the store
                 async for part in self._parts(request):
                     yield cluster_pb2.GetLargeProjectResponse(part=part)
         except DrayError as error:
             await abort(context, error)
 
     async def get_small(self, request: cluster_pb2.GetProjectRequest) -> Answer:
-        """Return one project, if a message can hold it: that is known before it is made."""
+        """Return one project, unless a size estimate shows that it exceeds one message."""
         state = self._states.current()
-        own = services_of(state.snapshot, request.project).values()
+        records = services_of(state.snapshot, request.project).values()
         size_bytes = 0
         if not request.without_environment:
-            size_bytes = sum(environment_bytes(environment_of(record)) for record in own)
-        if len(own) > PAGE_ITEMS_MAX or size_bytes > MESSAGE_BYTES_MAX - PART_BYTES:
+            size_bytes = sum(environment_bytes(environment_of(record)) for record in records)
+        if len(records) > PAGE_ITEMS_MAX or size_bytes > MESSAGE_BYTES_MAX - PART_BYTES:
             raise ResourceExhausted(
                 f"project {request.project} is larger than one message",
                 hint="GetLargeProject returns it in parts; newer clients ask for them",
@@ -126,7 +126,7 @@ class LargeProjects:
         return answer
 
     async def _parts(self, request: Any) -> AsyncIterator[cluster_pb2.GetProjectResponse]:
-        """Yield the parts of a project; others have their turns between them."""
+        """Yield the parts of a project, letting other tasks run in between."""
         await self._states.prepare()
         state = self._states.current()
         find_project(state.snapshot, request.project)
@@ -144,18 +144,18 @@ class LargeProjects:
                 yield part
                 part, left_bytes = cluster_pb2.GetProjectResponse(), PART_BYTES
             part.spec.services.append(message)
-            if number % _AT_ONCE == 0:
+            if number % _SERVICES_PER_YIELD == 0:
                 await asyncio.sleep(0)
         yield part
 
 
-async def _gathered(first: Any, requests: AsyncIterator[Any]) -> tuple[ProjectSpec, bytes]:
-    """Return the whole project, and the digest of what was asked."""
+async def _receive_project(first: Any, requests: AsyncIterator[Any]) -> tuple[ProjectSpec, bytes]:
+    """Assemble a project from its parts; return it with the digest of the request."""
     header = first.header.SerializeToString()
     first.ClearField("header")
     digest = hashlib.sha256(first.SerializeToString(deterministic=True))
     first.header.ParseFromString(header)
-    parts = [await asyncio.to_thread(_part, first.project)]
+    parts = [await asyncio.to_thread(_parse_part, first.project)]
     size_bytes = first.ByteSize()
     async for request in requests:
         if request.WhichOneof("message") != "more":
@@ -167,7 +167,7 @@ async def _gathered(first: Any, requests: AsyncIterator[Any]) -> tuple[ProjectSp
                 hint="make several projects of it",
             )
         digest.update(request.SerializeToString(deterministic=True))
-        parts.append(await asyncio.to_thread(_part, request.more))
+        parts.append(await asyncio.to_thread(_parse_part, request.more))
     lists: dict[str, Any] = {
         field.name: tuple(item for part in parts for item in getattr(part, field.name))
         for field in dataclasses.fields(ProjectSpec)
@@ -176,7 +176,7 @@ async def _gathered(first: Any, requests: AsyncIterator[Any]) -> tuple[ProjectSp
     return dataclasses.replace(parts[0], **lists), digest.digest()
 
 
-def _part(message: Any) -> ProjectSpec:
+def _parse_part(message: Any) -> ProjectSpec:
     refuse_unknown_fields(message, name="project")
     return from_proto(message, ProjectSpec, name="project")
 

@@ -1,4 +1,4 @@
-"""Both ends of `ManagerService`, by which managers compare the cluster's generation."""
+"""Implements the server and client of `ManagerService`, by which managers compare generations."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What replies of the users' API are made of, as values."""
+"""Pure logic that builds the API's responses from stored and observed state."""

@@ -1,4 +1,4 @@
-"""Says how far a canary update is, for replies."""
+"""Reports the progress of a canary update in API responses."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["canary_message", "canary_status", "traffic_percent"]
 def canary_status(
     snapshot: Snapshot, rollout: RolloutVerdict, observed: Observed | None
 ) -> CanaryStatus | None:
-    """Return how far an update is; None: it goes task by task, or its steps are over.
+    """Return a canary update's progress; None if it is not one, or its steps are over.
 
     Args:
         snapshot: What is stored.
@@ -23,16 +23,16 @@ def canary_status(
         observed: What nodes have reported; None: nobody knows.
     """
     record, verdict = snapshot.services.get(rollout.service), rollout.canary
-    told = record.spec.dray.canary if record is not None else None
-    if rollout.state is not RolloutState.RUNNING or verdict is None or told is None:
+    canary = record.spec.dray.canary if record is not None else None
+    if rollout.state is not RolloutState.RUNNING or verdict is None or canary is None:
         return None
-    steps = stages(told)
+    steps = stages(canary)
     if not 0 < verdict.step <= len(steps):
         return None
     pause_s = steps[verdict.step - 1].pause_s
     old, new = counted(
         observed.requests.get(rollout.service, {}) if observed else {},
-        lambda revision: _is_of(snapshot, rollout, revision),
+        lambda revision: _is_target_revision(snapshot, rollout, revision),
     )
     old = counted_since(verdict.old_base, old) or RequestCounts()
     new = counted_since(verdict.new_base, new) or RequestCounts()
@@ -50,7 +50,7 @@ def canary_status(
 
 
 def canary_message(rollout: RolloutVerdict, status: CanaryStatus) -> str:
-    """Return how an update stands, in one sentence that changes with its steps alone."""
+    """Describe an update's progress in one sentence that changes only with its steps."""
     name = f"{rollout.service.project}/{rollout.service.service}"
     if status.is_held:
         return (
@@ -73,11 +73,13 @@ def traffic_percent(
     share = rollout.canary.share if rollout.canary is not None else None
     if share is None:
         return None
-    return share if _is_of(snapshot, rollout, revision) else 100 - share
+    return share if _is_target_revision(snapshot, rollout, revision) else 100 - share
 
 
-def _is_of(snapshot: Snapshot, rollout: RolloutVerdict, revision: ServiceRevision) -> bool:
-    """Return whether tasks of a revision are those that an update brings."""
+def _is_target_revision(
+    snapshot: Snapshot, rollout: RolloutVerdict, revision: ServiceRevision
+) -> bool:
+    """Return whether a revision is equivalent to the update's target revision."""
     target = snapshot.service_revision(rollout.service, rollout.to_revision)
-    own = snapshot.service_revision(rollout.service, revision)
-    return target is not None and own is not None and target.spec.keeps_tasks_of(own.spec)
+    record = snapshot.service_revision(rollout.service, revision)
+    return target is not None and record is not None and target.spec.keeps_tasks_of(record.spec)

@@ -1,4 +1,4 @@
-"""Tells which services differ between two versions of a project, as replies have it."""
+"""Converts the diff between two versions of a project to the API's per-service changes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dray.views import ChangeKind, SpecChange
 
 __all__ = ["service_changes"]
 
-_CHANGES_MAX: Final = 100  # differences told of one service
+_CHANGES_MAX: Final = 100  # differences reported per service
 _KINDS: Final = {
     Effect.CREATED: ChangeKind.CREATED,
     Effect.REPLACED: ChangeKind.REPLACED,
@@ -25,21 +25,21 @@ def service_changes(
 ) -> dict[str, tuple[ChangeKind, tuple[SpecChange, ...]]]:
     """Return what happens to each service of `after` that is new or different, and why, by name."""
     return {
-        each.service: (_KINDS[each.effect], _told(each.changes, each.effect))
-        for each in diff_projects(before, after).services
-        if each.effect in _KINDS
+        diff.service: (_KINDS[diff.effect], _spec_changes(diff.changes, diff.effect))
+        for diff in diff_projects(before, after).services
+        if diff.effect in _KINDS
     }
 
 
-def _told(changes: Iterable[Change], effect: Effect) -> tuple[SpecChange, ...]:
+def _spec_changes(changes: Iterable[Change], effect: Effect) -> tuple[SpecChange, ...]:
     is_replaced = effect is Effect.REPLACED
     return tuple(
-        SpecChange(_within(change.path), change.before, change.after, is_replaced)
+        SpecChange(_relative_path(change.path), change.before, change.after, is_replaced)
         for change in islice(changes, _CHANGES_MAX)
     )
 
 
-def _within(path: str) -> str:
+def _relative_path(path: str) -> str:
     """Return a path below its service: "services.web.image" is "image"."""
     section, _, rest = path.partition(".")
     return rest.partition(".")[2] if section == "services" else path

@@ -1,4 +1,4 @@
-"""Explains which tasks stay on drained nodes, to those who wait for a node to be empty."""
+"""Explains why tasks remain on a drained node."""
 
 from __future__ import annotations
 

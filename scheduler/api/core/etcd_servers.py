@@ -1,7 +1,7 @@
-"""Reports the health of etcd's servers: their own answers, and what is observed beside them.
+"""Reports the health of etcd's servers, from their own status and from nodes and schedulers.
 
-A server whose disk is full exits, so it cannot say why it is silent: the node on its machine can.
-Whether it was saved is known to the scheduler there.
+A server whose disk is full exits, so only the node on its host can report why. The scheduler on its
+host reports whether its last backup succeeded.
 """
 
 from __future__ import annotations
@@ -23,28 +23,28 @@ _NO_LEADER: Final = "it has no leader: more than half of the servers must run an
 
 
 def etcd_disk_text(where: str, *, is_own: bool) -> str:
-    """Return what people are told of a full disk under an etcd.
+    """Return the message about a full disk under an etcd server.
 
     Args:
-        where: Name of the machine.
-        is_own: Whether dray runs etcd; its data is in another folder then.
+        where: Name of the host.
+        is_own: Whether etcd is managed by dray, which uses another data directory.
     """
-    folder = OWN_FOLDER if is_own else ETCD_FOLDER
-    return f"disk full on {where}: etcd goes on by itself once {folder} has room"
+    directory = OWN_FOLDER if is_own else ETCD_FOLDER
+    return f"disk full on {where}: etcd goes on by itself once {directory} has room"
 
 
 def etcd_statuses(
     store: StoreStatus, state: State, here: str, full_here: str, *, is_own: bool = False
 ) -> tuple[EtcdStatus, ...]:
-    """Return one status a server.
+    """Return one status per etcd server.
 
     Args:
-        store: What the servers answered this scheduler.
-        state: Where nodes are known from; without the leader's memory none is.
-        here: Host of this scheduler, which is what a loopback address means; empty: not known.
-        full_here: Name of this machine if the disk of an etcd on it is full. Where all of etcd is
-            away nobody leads, and only this is known.
-        is_own: Whether dray runs etcd.
+        store: The servers' responses to this scheduler.
+        state: Provides the node reports; only the leader has them.
+        here: This scheduler's host, which a loopback address stands for; empty: unknown.
+        full_here: This host's name if the disk of its etcd is full. When all of etcd is down there
+            is no leader, and this is all that is known.
+        is_own: Whether etcd is managed by dray.
     """
     return tuple(
         _status(
@@ -65,8 +65,8 @@ def _status(
     if member.problem:
         problems.append(member.problem.removeprefix(f"{member.address}: "))
         if not disk_problem:
-            unit, folder = ("dray-etcd", OWN_FOLDER) if is_own else ("etcd", ETCD_FOLDER)
-            problems.append(f"`journalctl -u {unit}` and `df {folder}` there tell more")
+            unit, directory = ("dray-etcd", OWN_FOLDER) if is_own else ("etcd", ETCD_FOLDER)
+            problems.append(f"`journalctl -u {unit}` and `df {directory}` there tell more")
     if member.lacks_leader:
         problems.append(_NO_LEADER)
     problems += [_alarm_text(alarm, revision) for alarm in member.alarms]
@@ -85,11 +85,11 @@ def _status(
 
 
 def _alarm_text(alarm: str, revision: int) -> str:
-    """Return an alarm with the next step.
+    """Describe an etcd alarm, with the commands that resolve it.
 
-    The one about space is not disarmed from here. It stands until a defragmentation has made the
-    file smaller, which stops each server for seconds and needs free disk: that is for people to
-    start. Servers before 3.6 do not say their quota either, so nobody else knows when it is over.
+    dray does not disarm NOSPACE itself. That needs a defragmentation first, which pauses each
+    server for seconds and needs free disk, so an operator should start it. Servers before 3.6 also
+    do not report their quota, so dray cannot tell when there is enough space.
     """
     if alarm != "NOSPACE":
         return f"etcd raises the alarm {alarm}: see `etcdctl alarm list`"
@@ -103,7 +103,7 @@ def _alarm_text(alarm: str, revision: int) -> str:
 def _disk_problem(
     member: StoreMember, state: State, here: str, full_here: str, *, is_own: bool
 ) -> str:
-    """Return that the disk under a server is full, as its machine says."""
+    """Return a message if a server's disk is full, as its host reports; else ""."""
     host = _host_of(member.address)
     is_here = is_loopback(host) or host == here
     name, node = _node_at(host, state)
@@ -113,20 +113,20 @@ def _disk_problem(
     if (is_here and full_here) or (usage is not None and usage.etcd_disk_full):
         where = name or (full_here if is_here else "") or host
         return etcd_disk_text(where, is_own=is_own)
-    faults = [each.message for each in node.faults if each.kind is _FULL] if node else []
+    faults = [fault.message for fault in node.faults if fault.kind is _FULL] if node else []
     return f"disk full on {name}: {faults[0]}" if faults and not member.healthy else ""
 
 
 def _backup_problem(member: StoreMember, state: State, here: str) -> str:
-    """Return why the scheduler on a server's machine could not save it; empty: it could."""
+    """Return the last backup error of the scheduler on a server's host; empty: none."""
     host = _host_of(member.address)
     host = here if is_loopback(host) else host
-    found = (
-        each.backup_problem
-        for each in state.snapshot.schedulers.values()
-        if _host_of(each.address) == host
+    problems = (
+        scheduler.backup_problem
+        for scheduler in state.snapshot.schedulers.values()
+        if _host_of(scheduler.address) == host
     )
-    return next(found, "")
+    return next(problems, "")
 
 
 def _host_of(address: str) -> str:
@@ -134,9 +134,9 @@ def _host_of(address: str) -> str:
 
 
 def _node_at(host: str, state: State) -> tuple[str, NodeObservation | None]:
-    """Return name and observation of the node at an address or host name.
+    """Return the name and report of the node at an address or host name.
 
-    What a node said that is lost now is old news.
+    Nodes that are not ready are skipped, because their reports are stale.
     """
     label = "" if is_ip(host) else host.partition(".")[0]
     for node_id, node in state.memory.observed.nodes.items() if state.memory else ():

@@ -1,4 +1,4 @@
-"""Keeps the cluster's events in a bounded ring, and derives events from changes that users made.
+"""Stores cluster events in a bounded ring buffer, and derives events from users' changes.
 
 The ring has slots in the store with `EVENTS_PER_SLOT` events each, so that a round with a few
 events writes one key, and the total stays below the cluster's `events_max`. Only the leader writes
@@ -29,8 +29,8 @@ __all__ = [
     "newest_first",
 ]
 
-EVENTS_PER_SLOT: Final = 20  # a slot is written whole, about 5 kB, whenever one is added to it
-EVENT_DRAFTS_MAX: Final = 1_000  # of one round; the rest is counted, not told one by one
+EVENTS_PER_SLOT: Final = 20  # adding an event rewrites its slot, about 5 kB
+EVENT_DRAFTS_MAX: Final = 1_000  # per round; the rest are only counted
 _TEXT_LENGTH_MAX: Final = 1_000  # characters of a message
 
 
@@ -63,22 +63,25 @@ def appended(
         events_max: Events that are kept (`ClusterLimits.events_max`), >= 1.
     """
     slots = max(2, events_max // EVENTS_PER_SLOT)
-    first = 1 + max((each.sequence for batch in events.values() for each in batch), default=0)
+    first = 1 + max((event.sequence for batch in events.values() for event in batch), default=0)
     added = [
-        _event(first + offset, draft, now_unix_s) for offset, draft in enumerate(_bounded(drafts))
+        _event(first + offset, draft, now_unix_s)
+        for offset, draft in enumerate(_limit_drafts(drafts))
     ]
     puts = []
-    for position, group in groupby(added, key=lambda event: _position(event.sequence)):
+    for position, group in groupby(added, key=lambda event: _batch_number(event.sequence)):
         slot = position % slots
-        kept = [each for each in events.get(slot, ()) if _position(each.sequence) == position]
+        kept = [
+            stored for stored in events.get(slot, ()) if _batch_number(stored.sequence) == position
+        ]
         puts.append(Put(event_key(slot), encode(EventBatch((*kept, *group)))))
     return tuple(puts)
 
 
 def newest_first(events: Mapping[int, tuple[Event, ...]]) -> list[Event]:
     """Return all events of the ring."""
-    found = [event for batch in events.values() for event in batch]
-    return sorted(found, key=lambda event: event.sequence, reverse=True)
+    all_events = [event for batch in events.values() for event in batch]
+    return sorted(all_events, key=lambda event: event.sequence, reverse=True)
 
 
 def desired_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
@@ -94,18 +97,22 @@ def _project_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
         if old is new:
             continue
         if new is None:
-            yield _told(EventKind.PROJECT, name, f"project {name} was removed", "project gone")
+            yield _info_event(
+                EventKind.PROJECT, name, f"project {name} was removed", "project gone"
+            )
         elif old is None:
             text = f"project {name} was created"
-            yield _told(EventKind.PROJECT, name, text, "project created", new.by)
+            yield _info_event(EventKind.PROJECT, name, text, "project created", new.by)
         elif new.is_removing and not old.is_removing:
             text = f"project {name} is being removed"
-            yield _told(EventKind.PROJECT, name, text, "project removing", new.by)
+            yield _info_event(EventKind.PROJECT, name, text, "project removing", new.by)
         else:
-            for each in set(new.promotions) - set(old.promotions):
-                subject = f"{name}/{each.service}"
-                text = f"the update of {subject} to revision {each.service_revision} was promoted"
-                yield _told(EventKind.ROLLOUT, subject, text, "update promoted", new.by)
+            for promotion in set(new.promotions) - set(old.promotions):
+                subject = f"{name}/{promotion.service}"
+                text = (
+                    f"the update of {subject} to revision {promotion.service_revision} was promoted"
+                )
+                yield _info_event(EventKind.ROLLOUT, subject, text, "update promoted", new.by)
 
 
 def _service_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
@@ -113,13 +120,15 @@ def _service_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
         old, new = before.services.get(key), after.services.get(key)
         if old is new or (old and new and old.revision == new.revision):
             continue
-        if any(each and each.spec.dray.run for each in (old, new)):
-            continue  # `planning/round/run_events.py` tells of runs
+        if any(record and record.spec.dray.run for record in (old, new)):
+            continue  # `planning/round/run_events.py` covers job runs
         subject = f"{key.project}/{key.service}"
         if new is None:
             project = after.projects.get(key.project)  # the write that removed it changed that, too
             text, reason = f"service {subject} was removed", "service removed"
-            yield _told(EventKind.SERVICE, subject, text, reason, project.by if project else "")
+            yield _info_event(
+                EventKind.SERVICE, subject, text, reason, project.by if project else ""
+            )
             continue
         if old is None:
             text, reason = f"was created: revision {new.revision}", "service created"
@@ -130,7 +139,7 @@ def _service_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
             text, reason = f"was scaled {counts}", "service scaled"
         else:
             text, reason = f"was changed: revision {new.revision}", "service changed"
-        yield _told(EventKind.SERVICE, subject, f"service {subject} {text}", reason, new.by)
+        yield _info_event(EventKind.SERVICE, subject, f"service {subject} {text}", reason, new.by)
 
 
 def _node_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
@@ -144,9 +153,11 @@ def _node_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
         if new is None:
             verdict = after.node_verdicts.get(node_id)
             text, by = f"{subject} was removed permanently", verdict.by if verdict else ""
-            yield _told(EventKind.NODE, subject, text, "node removed", by)
+            yield _info_event(EventKind.NODE, subject, text, "node removed", by)
         elif old is None:
-            yield _told(EventKind.NODE, subject, f"{subject} joined the cluster", "node joined")
+            yield _info_event(
+                EventKind.NODE, subject, f"{subject} joined the cluster", "node joined"
+            )
         elif old.availability is not new.availability:
             word = {
                 Availability.ACTIVE: "was activated",
@@ -154,13 +165,13 @@ def _node_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
                 Availability.DRAIN: "is being drained: its tasks move away",
             }[new.availability]
             reason = f"node {new.availability.name.lower()}"
-            yield _told(EventKind.NODE, subject, f"{subject} {word}", reason, new.by)
-        elif changed := _changed_marks(old, new):
+            yield _info_event(EventKind.NODE, subject, f"{subject} {word}", reason, new.by)
+        elif changed := _changed_labels_and_taints(old, new):
             text = f"{subject} was changed: {', '.join(changed)}"
-            yield _told(EventKind.NODE, subject, text, "node changed", new.by)
+            yield _info_event(EventKind.NODE, subject, text, "node changed", new.by)
 
 
-def _changed_marks(old: NodeRecord, new: NodeRecord) -> list[str]:
+def _changed_labels_and_taints(old: NodeRecord, new: NodeRecord) -> list[str]:
     """Return which labels and taints of a node differ."""
     labels = {key for key, _ in {*old.labels} ^ {*new.labels}}
     taints = {taint.key for taint in {*old.taints} ^ {*new.taints}}
@@ -170,11 +181,13 @@ def _changed_marks(old: NodeRecord, new: NodeRecord) -> list[str]:
     ]
 
 
-def _told(kind: EventKind, subject: str, message: str, reason: str, by: str = "") -> EventDraft:
+def _info_event(
+    kind: EventKind, subject: str, message: str, reason: str, by: str = ""
+) -> EventDraft:
     return EventDraft(kind, EventLevel.INFO, subject, message, reason, by=by)
 
 
-def _position(sequence: int) -> int:
+def _batch_number(sequence: int) -> int:
     return (sequence - 1) // EVENTS_PER_SLOT
 
 
@@ -192,7 +205,7 @@ def _event(sequence: int, draft: EventDraft, now_unix_s: float) -> Event:
     )
 
 
-def _bounded(drafts: Sequence[EventDraft]) -> Sequence[EventDraft]:
+def _limit_drafts(drafts: Sequence[EventDraft]) -> Sequence[EventDraft]:
     if len(drafts) <= EVENT_DRAFTS_MAX:
         return drafts
     more = len(drafts) - EVENT_DRAFTS_MAX + 1

@@ -1,7 +1,7 @@
-"""Declares what the users' API needs of the leader and of the ways to nodes.
+"""Declares the protocols through which the API reaches the leader's state and the nodes.
 
-What only the leader knows comes from a `Leadership`, what only a node knows through a relay of a
-`RelayBroker`. Both are implemented outside the API, and by fakes in its tests.
+The leader's in-memory state comes from a `Leadership`; data that only a node has comes through a
+relay from a `RelayBroker`. Both are implemented outside the API, and by fakes in its tests.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class LeaderInfo:
-    """Who leads, as the leader key says.
+    """The current leader, as recorded in the leader key.
 
     Attributes:
         scheduler_id: Its id.
@@ -76,26 +76,26 @@ class LeaderInfo:
 
 @dataclass(frozen=True, slots=True)
 class LeaderMemory:
-    """What the leader knows beside the store, at one moment. Immutable.
+    """An immutable view of the leader's in-memory state.
 
     Attributes:
         observed: Nodes' reports, and their conditions as the leader judges them.
-        usage: Resources that tasks use; an absent task is unknown.
+        usage: Resource usage by task; an absent task is unknown.
         evidence: Results of nodes' probes of one another.
-        unheard: Nodes from which nothing comes back to others, before they are judged.
+        unheard: Nodes that do not respond to their peers, but have no verdict yet.
         orphans: Containers without an assignment, by node.
         pulls: Images that are being pulled, by node.
         condition_reasons: One sentence on each node's condition.
-        pending_reasons: Why slots have no task: one sentence each, of the last round.
-        notes: Why the last round postponed or left something, by subject: "shop/web".
+        pending_reasons: Why slots have no task: one sentence each, from the last round.
+        notes: Why the last round postponed or skipped something, by subject: "shop/web".
         earlier: Earlier attempts of tasks, newest first.
-        last_round: Its last round; None: none yet.
-        planned: The store revision that its last plan was made from; None: none yet.
-        problems: Projects and nodes that it leaves alone because of errors: one sentence each.
-        tasks: The assigned tasks that its last plan was made from; None: none yet. Never updated.
-        scaling: How services are scaled automatically.
-        traffic: What the cluster's proxies answered in the last minute.
-        replaced: The last tasks that were replaced in its term, by service, newest first.
+        last_round: The last round; None: none yet.
+        planned: The store revision that the last plan was made from; None: none yet.
+        problems: Projects and nodes that are skipped because of errors: one sentence each.
+        tasks: The assigned tasks that the last plan was made from; None: none yet. Never updated.
+        scaling: The autoscaling state of services.
+        traffic: The requests that the ingress proxies served in the last minute.
+        replaced: The tasks most recently replaced in this term, by service, newest first.
     """
 
     observed: Observed
@@ -118,14 +118,14 @@ class LeaderMemory:
 
 
 class Leadership(Protocol):
-    """Who leads, and what the leader knows when it is this scheduler."""
+    """Provides the current leader, and its in-memory state if it is this scheduler."""
 
     def leader(self) -> LeaderInfo | None:
-        """Return who leads; None: nobody, as far as this scheduler knows."""
+        """Return the leader; None if there is none, as far as this scheduler knows."""
         ...
 
     def memory(self) -> LeaderMemory | None:
-        """Return what this scheduler holds as the leader; None: it does not lead."""
+        """Return the leader's in-memory state; None if this scheduler does not lead."""
         ...
 
     async def wait_memory(self, after: LeaderMemory | None) -> LeaderMemory | None:
@@ -133,7 +133,7 @@ class Leadership(Protocol):
         ...
 
     async def remove_orphans(self, node_id: NodeId, task_ids: tuple[TaskId, ...]) -> None:
-        """Tell a node to end orphans.
+        """Tell a node to remove orphaned containers.
 
         Raises:
             NotLeader: Another scheduler leads.
@@ -164,7 +164,7 @@ RelayOutput: TypeAlias = (
 
 
 class Relay(Protocol):
-    """One call of a user, carried to a node."""
+    """One streaming call of a user, relayed to a node."""
 
     def output(self) -> AsyncIterator[RelayOutput]:
         """Yield what the node sends, until its end. For one reader.
@@ -184,7 +184,7 @@ class Relay(Protocol):
         ...
 
     async def end_input(self) -> None:
-        """Tell the node that the archive is whole. Nothing is sent after it."""
+        """Tell the node that the archive is complete. Nothing is sent after it."""
         ...
 
     @property

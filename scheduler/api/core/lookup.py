@@ -1,6 +1,6 @@
-"""Finds what a request names: a project, a service, one of its revisions, a node.
+"""Looks up the project, service, revision or node that a request names.
 
-What does not exist is refused with a hint at what does; so is what cannot be read in the store.
+A missing object raises NotFound with a hint at what exists; an unreadable record is also refused.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ __all__ = [
     "services_of",
 ]
 
-_SHOWN_LENGTH_MAX: Final = 100  # characters of a name that does not exist
+_QUOTED_NAME_CHARS_MAX: Final = 100  # characters of a name that does not exist
 
 
 def find_project(snapshot: Snapshot, name: str) -> ProjectRecord:
@@ -40,7 +40,7 @@ def find_project(snapshot: Snapshot, name: str) -> ProjectRecord:
     record = snapshot.projects.get(name)
     if record is None:
         refuse_damaged(snapshot, project=name)
-        shown = name[:_SHOWN_LENGTH_MAX]
+        shown = name[:_QUOTED_NAME_CHARS_MAX]
         raise NotFound(f"there is no project {shown!r}", hint="see `dray ls`")
     return record
 
@@ -57,7 +57,7 @@ def find_service(snapshot: Snapshot, project: str, name: str) -> ServiceRecord:
     if record is None:
         refuse_damaged(snapshot, project=project)
         names = ", ".join(sorted(services_of(snapshot, project))) or "none"
-        shown = name[:_SHOWN_LENGTH_MAX]
+        shown = name[:_QUOTED_NAME_CHARS_MAX]
         raise NotFound(
             f"there is no service {shown!r} in project {project}", hint=f"it has: {names}"
         )
@@ -82,7 +82,7 @@ def services_of(
 
 
 def project_spec(snapshot: Snapshot, project: str) -> ProjectSpec:
-    """Return what was asked for a project, without contents; it must exist."""
+    """Return an existing project's desired spec, without config and secret contents."""
     services = sorted(services_of(snapshot, project).items())
     spec = snapshot.projects[project].spec
     return dataclasses.replace(spec, services=tuple(record.spec for _, record in services))
@@ -99,7 +99,9 @@ def find_revision(snapshot: Snapshot, newest: ServiceRecord, number: int) -> Ser
     key = ServiceKey(newest.project, newest.spec.name)
     record = snapshot.revisions.get((key, ServiceRevision(number)))
     if record is None or number > newest.revision:
-        kept = ", ".join(str(each.revision) for each in reversed(revisions_of(snapshot, newest)))
+        kept = ", ".join(
+            str(revision.revision) for revision in reversed(revisions_of(snapshot, newest))
+        )
         raise NotFound(
             f"service {key.project}/{key.service} has no revision {number}", hint=f"it has: {kept}"
         )
@@ -135,7 +137,7 @@ def find_node(snapshot: Snapshot, name: str) -> NodeRecord:
     for record in snapshot.nodes.values():
         if record.name == name:
             return record
-    shown = name[:_SHOWN_LENGTH_MAX]
+    shown = name[:_QUOTED_NAME_CHARS_MAX]
     raise NotFound(f"there is no node {shown!r}", hint="see `dray node ls`")
 
 

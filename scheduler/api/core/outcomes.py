@@ -64,15 +64,15 @@ class Outcomes:
     def history(self, newest: ServiceRecord) -> list[ServiceRecord]:
         """Return the kept revisions of a service with their outcomes, newest first."""
         older = revisions_of(self._snapshot, newest)[1:]
-        return [self.judged(newest), *map(self._inferred, older)]
+        return [self.judged(newest), *map(self._with_inferred_outcome, older)]
 
-    def _inferred(self, record: ServiceRecord) -> ServiceRecord:
+    def _with_inferred_outcome(self, record: ServiceRecord) -> ServiceRecord:
         """Mark a revision without an outcome that the last rollout has passed over."""
         rollout = self._snapshot.rollouts.get(ServiceKey(record.project, record.spec.name))
         if rollout is None or record.outcome is not RevisionOutcome.UNKNOWN:
             return record
         is_passed = rollout.from_revision < record.revision < rollout.to_revision
-        if is_passed and not _runs(self._snapshot, rollout.from_revision, record):
+        if is_passed and not _is_equivalent(self._snapshot, rollout.from_revision, record):
             return replace(record, outcome=RevisionOutcome.NEVER_SERVED)
         return record
 
@@ -83,21 +83,23 @@ class Outcomes:
         if exit_codes := self._exit_codes(key):
             return RevisionOutcome.FAILED if any(exit_codes) else RevisionOutcome.SERVED
         rollout = snapshot.rollouts.get(key)
-        if rollout is not None and _runs(snapshot, rollout.to_revision, record):
+        if rollout is not None and _is_equivalent(snapshot, rollout.to_revision, record):
             if rollout.state in _ABANDONED:
                 return RevisionOutcome.FAILED
             if rollout.state is RolloutState.COMPLETED and not rollout.failed_slots:
                 return RevisionOutcome.SERVED
         previous = snapshot.service_revision(key, ServiceRevision(record.revision - 1))
         is_proven = previous is not None and previous.outcome is RevisionOutcome.SERVED
-        if is_proven and _runs(snapshot, ServiceRevision(record.revision - 1), record):
+        if is_proven and _is_equivalent(snapshot, ServiceRevision(record.revision - 1), record):
             return RevisionOutcome.SERVED
         return RevisionOutcome.UNKNOWN if self._observe is None else self._observe(record)
 
     def _is_blocked(self, record: ServiceRecord) -> bool:
         """Return whether a service that a revision depends on has failed, such as a migration."""
         services = self._snapshot.services
-        keys = (ServiceKey(record.project, each.service) for each in record.spec.depends_on)
+        keys = (
+            ServiceKey(record.project, dependency.service) for dependency in record.spec.depends_on
+        )
         outcomes = (self._outcome(key, services[key]) for key in keys if key in services)
         return RevisionOutcome.FAILED in outcomes
 
@@ -109,7 +111,7 @@ class Outcomes:
         return [
             verdict.exit_code
             for verdict in self._job_verdicts.get(key, ())
-            if _runs(self._snapshot, verdict.service_revision, record)
+            if _is_equivalent(self._snapshot, verdict.service_revision, record)
         ]
 
     @cached_property
@@ -127,31 +129,35 @@ def observed_outcome(state: State, record: ServiceRecord) -> RevisionOutcome:
     key = ServiceKey(record.project, record.spec.name)
     tasks = [held.task for held in state.index.of_service(key) if not held.task.stop]
     numbers = {task.service_revision for task in tasks}
-    current = {number for number in numbers if _runs(state.snapshot, number, record)}
+    current = {number for number in numbers if _is_equivalent(state.snapshot, number, record)}
     if state.memory is None:  # only the leader has reports; assignments show what has not begun
         rollout = state.snapshot.rollouts.get(key)
         is_replacing = rollout is not None and (
-            bool(rollout.failed_slots) or any(not each.settled_unix_s for each in rollout.batches)
+            bool(rollout.failed_slots) or any(not batch.settled_unix_s for batch in rollout.batches)
         )
         is_rolled_out = bool(current) and current == numbers and not is_replacing
         return RevisionOutcome.UNKNOWN if is_rolled_out else RevisionOutcome.NEVER_SERVED
     attempts = state.memory.observed.attempts
-    own = [attempts.get(task.task_id) for task in tasks if task.service_revision in current]
-    reports = [report for report in own if report is not None]
+    attempts_of_revision = [
+        attempts.get(task.task_id) for task in tasks if task.service_revision in current
+    ]
+    reports = [report for report in attempts_of_revision if report is not None]
     failing = [_is_failing(report, state.now_unix_s) for report in reports]
-    is_up = any(_is_up(each) and not fails for each, fails in zip(reports, failing, strict=True))
+    is_up = any(
+        _is_up(attempt) and not fails for attempt, fails in zip(reports, failing, strict=True)
+    )
     if is_up and current == numbers:
         return RevisionOutcome.SERVED
     is_unplaced = SlotKey(key.project, key.service, 1) in state.memory.pending_reasons
-    if any(failing) or (not own and is_unplaced and state.snapshot.nodes):
+    if any(failing) or (not attempts_of_revision and is_unplaced and state.snapshot.nodes):
         return RevisionOutcome.FAILED
-    if len(reports) < len(own) and current == numbers:
+    if len(reports) < len(attempts_of_revision) and current == numbers:
         return RevisionOutcome.UNKNOWN
     return RevisionOutcome.NEVER_SERVED
 
 
-def _runs(snapshot: Snapshot, revision: ServiceRevision, record: ServiceRecord) -> bool:
-    """Return whether the tasks of a revision are those of `record`."""
+def _is_equivalent(snapshot: Snapshot, revision: ServiceRevision, record: ServiceRecord) -> bool:
+    """Return whether a revision is equivalent to `record`, so that both have the same tasks."""
     if revision == record.revision:
         return True
     other = snapshot.service_revision(ServiceKey(record.project, record.spec.name), revision)

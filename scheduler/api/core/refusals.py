@@ -1,4 +1,4 @@
-"""Lists for each node everything that keeps a task off it, with amounts, for `dray explain`."""
+"""Lists every reason why each node refuses a task, with amounts, for `dray explain`."""
 
 from __future__ import annotations
 
@@ -20,34 +20,36 @@ _BYTES: Final = frozenset({RefusalReason.MEMORY, RefusalReason.DISK})
 
 
 def node_refusals(view: ClusterView, group: TaskGroup) -> tuple[NodeRefusal, ...]:
-    """Return everything that stands against each node, the one with the least first."""
+    """Return all refusal reasons of each node, the node with the fewest first."""
     room = Room(view, [group])
     ask = room.ask(group)
     masks = conditions(room, group, ask)
-    found = []
+    refusals = []
     for row, node in enumerate(view.nodes):
         reasons = [reason for reason, mask in masks if not mask[row]]
         if reasons:
-            texts = tuple(dict.fromkeys(_text(room, ask, row, reason) for reason in reasons))
-            found.append(NodeRefusal(node.name, texts))
-    found.sort(key=lambda refusal: (len(refusal.reasons), refusal.node))
-    return tuple(found[:NODES_MAX])
+            texts = tuple(
+                dict.fromkeys(_describe_refusal(room, ask, row, reason) for reason in reasons)
+            )
+            refusals.append(NodeRefusal(node.name, texts))
+    refusals.sort(key=lambda refusal: (len(refusal.reasons), refusal.node))
+    return tuple(refusals[:NODES_MAX])
 
 
-def _text(room: Room, ask: Ask, row: int, reason: RefusalReason) -> str:
+def _describe_refusal(room: Room, ask: Ask, row: int, reason: RefusalReason) -> str:
     """Return why a node was refused: "memory: asks 2GiB, free 1.2GiB of 8GiB"."""
     for column in ask.columns:
         if column == TASKS or column >= len(RESOURCES) or resource_reason(column) is not reason:
             continue
         asked = int(ask.amounts[column])
         free = max(int(room.board.free[row, column]), 0)
-        whole = int(room.view.capacity[row, column])
-        told = [_amount(each, reason) for each in (asked, free, whole)]
-        return f"{reason.value}: needs {told[0]}, free {told[1]} of {told[2]}"
+        capacity = int(room.view.capacity[row, column])
+        amounts = [_format_amount(amount, reason) for amount in (asked, free, capacity)]
+        return f"{reason.value}: needs {amounts[0]}, free {amounts[1]} of {amounts[2]}"
     return reason.value
 
 
-def _amount(value: int, reason: RefusalReason) -> str:
+def _format_amount(value: int, reason: RefusalReason) -> str:
     if reason in _BYTES:
         return format_bytes(value // MIB * MIB if value >= MIB else value)
     return format_cpus(value) if reason is RefusalReason.CPU else str(value)

@@ -1,10 +1,10 @@
-"""Encrypts secrets and credentials in the store with a key that etcd does not have.
+"""Encrypts ("seals") secrets and credentials at rest, with a key that etcd does not have.
 
 The key is a file on every scheduler, so a backup of etcd reveals no secret. The cipher is
-AES-256-GCM. Each value is bound to what it is for, so that no two can be swapped. Without a key,
-values are stored as they are.
+AES-256-GCM, with associated data that binds each value to its purpose, so that no two can be
+swapped. Without a key, values are stored unencrypted.
 
-While a key is replaced there are several, one after another in the file: the first seals, all open.
+During key rotation the file holds several keys in a row: the first encrypts, and all decrypt.
 """
 
 from __future__ import annotations
@@ -27,24 +27,24 @@ __all__ = ["KEYS_MAX", "KEY_BYTES", "NO_SEALER", "Sealer", "number_of", "parted"
 KEY_BYTES: Final = 32
 KEYS_MAX: Final = 8
 _NONCE_BYTES: Final = 12
-_NUMBER_BYTES: Final = 4  # of the key's digest: tells keys apart, gives nothing away
+_NUMBER_BYTES: Final = 4  # of the key's digest: identifies a key without revealing it
 _HINT: Final = "all schedulers need the same --secrets-key"
 
 
 def number_of(key: bytes) -> int:
-    """Return the number by which sealed values name a key."""
+    """Return the number that identifies a key in encrypted values."""
     digest = hashlib.sha256(b"dray secrets key" + key).digest()
     return int.from_bytes(digest[:_NUMBER_BYTES], "big") or 1
 
 
 def parted(keys: bytes) -> tuple[bytes, ...]:
-    """Return the keys that a file holds, the one that seals first."""
+    """Split a key file's content into keys, the active one first."""
     assert len(keys) % KEY_BYTES == 0
-    return tuple(keys[at : at + KEY_BYTES] for at in range(0, len(keys), KEY_BYTES))
+    return tuple(keys[start : start + KEY_BYTES] for start in range(0, len(keys), KEY_BYTES))
 
 
 class Sealer:
-    """Seals and opens contents, or leaves them as they are without a key. Any thread may use it."""
+    """Encrypts (`seal`) and decrypts (`open`) values; a no-op without a key. Thread-safe."""
 
     def __init__(
         self, keys: bytes | None = None, random_bytes: Callable[[int], bytes] | None = None
@@ -62,27 +62,27 @@ class Sealer:
             self.take(keys)
 
     def take(self, keys: bytes) -> None:
-        """Use these keys from now on, and no others."""
+        """Replace the keys."""
         assert keys
         self._ciphers = {number_of(key): AESGCM(key) for key in parted(keys)}
         self._keys = keys
 
     @property
     def keys(self) -> bytes:
-        """The keys as a file holds them, for a machine that becomes a manager; empty: no key."""
+        """The content of the key file, for a node that becomes a manager; empty: no key."""
         return self._keys
 
     @property
     def number(self) -> int:
-        """Number of the key that seals; 0: there is none."""
+        """The number of the active key; 0: there is none."""
         return next(iter(self._ciphers), 0)
 
     def seal_bytes(self, content: bytes, bound_to: bytes) -> tuple[bytes, int]:
-        """Return a content as it is stored, and the number of the key; 0: it is not sealed.
+        """Encrypt bytes; return them with the key's number, which is 0 if they are unencrypted.
 
         Args:
-            content: The bytes.
-            bound_to: What they belong to: they open only with the same.
+            content: The plaintext.
+            bound_to: The associated data; decryption needs the same value.
         """
         for number, cipher in self._ciphers.items():
             assert self._random_bytes is not None
@@ -91,7 +91,7 @@ class Sealer:
         return content, 0
 
     def open_bytes(self, content: bytes, bound_to: bytes, sealed_by: int, name: str) -> bytes:
-        """Return what `seal_bytes` was given; `name` is what it is, for messages.
+        """Decrypt the result of `seal_bytes`; `name` describes it in error messages.
 
         Raises:
             FailedPrecondition: It was sealed with a key that this scheduler does not have, or was
@@ -115,36 +115,36 @@ class Sealer:
             ) from error
 
     def seal(self, record: ContentRecord) -> ContentRecord:
-        """Return a record as it is stored; configs stay as they are."""
+        """Encrypt a record for storage; configs stay unencrypted."""
         if record.ref.kind is ContentKind.CONFIG:
             return dataclasses.replace(record, sealed_by=0)
-        content, number = self.seal_bytes(record.content, _bound_to(record))
+        content, number = self.seal_bytes(record.content, _content_associated_data(record))
         return dataclasses.replace(record, content=content, sealed_by=number)
 
     def open(self, record: ContentRecord) -> ContentRecord:
-        """Return a stored record with its content in the clear.
+        """Decrypt a stored record.
 
         Raises:
             FailedPrecondition: It was sealed with a key that this scheduler does not have, or was
                 changed since.
         """
-        name, bound_to = f"the content of {record.ref.key}", _bound_to(record)
+        name, bound_to = f"the content of {record.ref.key}", _content_associated_data(record)
         content = self.open_bytes(record.content, bound_to, record.sealed_by, name)
         return dataclasses.replace(record, content=content)
 
     def seal_key(self, record: IngressKey) -> IngressKey:
-        """Return a key of the proxies as it is stored."""
-        private_key, number = self.seal_bytes(record.private_key, _bound_to_name(record))
+        """Encrypt an ingress private key for storage."""
+        private_key, number = self.seal_bytes(record.private_key, _key_associated_data(record))
         return dataclasses.replace(record, private_key=private_key, sealed_by=number)
 
     def open_key(self, record: IngressKey) -> IngressKey:
-        """Return a stored key of the proxies in the clear.
+        """Decrypt a stored ingress private key.
 
         Raises:
             FailedPrecondition: It was sealed with a key that this scheduler does not have, or was
                 changed since.
         """
-        name, bound_to = f"the key of {record.name}", _bound_to_name(record)
+        name, bound_to = f"the key of {record.name}", _key_associated_data(record)
         private_key = self.open_bytes(record.private_key, bound_to, record.sealed_by, name)
         return dataclasses.replace(record, private_key=private_key, sealed_by=0)
 
@@ -171,9 +171,9 @@ def read_keys(path: Path) -> bytes:
     return keys
 
 
-def _bound_to_name(record: IngressKey) -> bytes:
+def _key_associated_data(record: IngressKey) -> bytes:
     return f"ingress key {record.name}".encode()
 
 
-def _bound_to(record: ContentRecord) -> bytes:
+def _content_associated_data(record: ContentRecord) -> bytes:
     return f"{record.ref.kind.name}/{record.ref.key}/".encode() + record.ref.digest

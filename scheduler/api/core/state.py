@@ -1,8 +1,8 @@
-"""Turns what is stored and observed into the objects of replies.
+"""Builds the API's task, service, project and node objects from stored and observed state.
 
-Observations come from the leader alone: without one every task is *unknown*, never "not running".
-Reports of a node that has lost its stream are outdated, so its tasks are unknown as well, with the
-node's condition as the reason. So are those of a node whose Docker Engine does not respond.
+Only the leader has observations: without one every task is *unknown*, never "not running". Reports
+of a node that has lost its stream are stale, so its tasks are unknown as well, with the node's
+condition as the reason. So are those of a node whose Docker Engine does not respond.
 """
 
 from __future__ import annotations
@@ -66,12 +66,12 @@ from dray.views import (
 __all__ = ["UNCHECKED", "State", "ports_bytes"]
 
 PROBLEMS_MAX: Final = 10
-PORTS_MAX: Final = 51  # of a project at a glance: lists show 50, and that there are more
+PORTS_MAX: Final = 51  # in a project summary: lists show 50, and that there are more
 NEVER: Final = float("inf")
 _PORT_BYTES: Final = 32  # of one in a reply, beside its texts
 _MB: Final = 1_000_000  # as registries and `docker pull` count
 UNCHECKED: Final = "its health check has not succeeded yet"
-_LIVE_STREAM: Final = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
+_CONNECTED_CONDITIONS: Final = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
 # Why the leader judges a node so.
 _CONDITION_TEXTS: Final[Mapping[NodeCondition, str]] = {
     NodeCondition.READY: "",
@@ -82,19 +82,19 @@ _CONDITION_TEXTS: Final[Mapping[NodeCondition, str]] = {
     NodeCondition.DOWN: "neither the leader nor any other node reaches it",
     NodeCondition.UNKNOWN: "it is not connected to the leader, which cannot tell yet if it is down",
 }
-_MAY_END: Final = frozenset({RestartCondition.NONE, RestartCondition.ON_FAILURE})
-_COUNTED: Final = frozenset({ServiceModeKind.REPLICATED, ServiceModeKind.REPLICATED_JOB})
-_Counted = tuple[SlotState, bool, AttemptReport | None]  # with whether it is in a crash loop
+_NON_RESTARTING_CONDITIONS: Final = frozenset({RestartCondition.NONE, RestartCondition.ON_FAILURE})
+_REPLICATED_KINDS: Final = frozenset({ServiceModeKind.REPLICATED, ServiceModeKind.REPLICATED_JOB})
+_SlotSummary = tuple[SlotState, bool, AttemptReport | None]  # with whether it is in a crash loop
 
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """What a reply is made from, at one moment.
+    """The cluster state at one moment, from which API responses are built.
 
     Attributes:
-        snapshot: What is stored.
-        index: Its tasks; as of the same snapshot.
-        memory: What the leader knows; None: there is no leader, or it does not answer.
+        snapshot: The stored state.
+        index: The assigned tasks of that snapshot.
+        memory: The leader's in-memory state; None: there is no leader, or it does not respond.
         now_unix_s: Wall clock, seconds.
     """
 
@@ -106,7 +106,7 @@ class State:
     # --- tasks ---
 
     def task(self, held: AssignedTask, *, with_usage: bool = False) -> Task:
-        """Return one task as replies have it."""
+        """Return the API's view of one task."""
         task = held.task
         node = self.snapshot.nodes.get(held.node_id)
         report = self._report(held)
@@ -157,7 +157,7 @@ class State:
         return f"{reason}; {warning}" if reason and warning else reason or warning
 
     def _usage(self, task_id: TaskId) -> TaskUsage | None:
-        """Return what a task uses, with the requests that proxies bring it."""
+        """Return a task's resource usage, including its ingress request rate."""
         usage = self.memory.usage.get(task_id) if self.memory else None
         if usage is None or self.memory is None:
             return None
@@ -167,10 +167,12 @@ class State:
 
     def _runs_revision(self, task: TaskAssignment) -> int:
         """Return the newest revision that leaves a task as it is."""
-        key, own = task.slot.service_key, task.service_revision
+        key, revision = task.slot.service_key, task.service_revision
         newest = self.snapshot.services.get(key)
-        is_newest = newest is not None and newest.revision != own and self._is_current(key, own)
-        return newest.revision if newest is not None and is_newest else own
+        is_newest = (
+            newest is not None and newest.revision != revision and self._is_current(key, revision)
+        )
+        return newest.revision if newest is not None and is_newest else revision
 
     def _image(self, task: TaskAssignment) -> str:
         record = self._record(task)
@@ -183,43 +185,43 @@ class State:
         return record or self.snapshot.services.get(key)
 
     def _is_current(self, key: ServiceKey, revision: int) -> bool:
-        """Return whether tasks of a revision run what is asked for now.
+        """Return whether tasks of a revision match the service's desired spec.
 
         A newer revision that changes only numbers or policies leaves them as they are.
         """
         newest = self.snapshot.services.get(key)
-        own = self.snapshot.service_revision(key, ServiceRevision(revision))
-        if newest is None or own is None:
+        record = self.snapshot.service_revision(key, ServiceRevision(revision))
+        if newest is None or record is None:
             return False
-        return newest.spec.keeps_tasks_of(own.spec)
+        return newest.spec.keeps_tasks_of(record.spec)
 
     def tasks_of(
         self, key: ServiceKey, *, with_ended: bool = False, with_usage: bool = False
     ) -> list[Task]:
         """Return the tasks of a service by slot, and slots that have none yet."""
         slots = self.slots_of(key, with_ended=with_ended)
-        return [self.task_of(each, with_usage=with_usage) for each in slots]
+        return [self.task_of(slot, with_usage=with_usage) for slot in slots]
 
     def slots_of(
         self, key: ServiceKey, *, with_ended: bool = False
     ) -> list[AssignedTask | SlotKey]:
         """Return the tasks of a service, and its slots that have none yet, by slot."""
         held = self.index.of_service(key)
-        found: list[AssignedTask | SlotKey] = [
-            each for each in held if with_ended or not self._is_over(each)
+        slots: list[AssignedTask | SlotKey] = [
+            assigned for assigned in held if with_ended or not self._no_longer_counts(assigned)
         ]
-        live = {each.task.slot.slot for each in held if not each.task.stop}
-        vacant = [number for number in self._wanted(key) if number not in live]
+        live = {assigned.task.slot.slot for assigned in held if not assigned.task.stop}
+        vacant = [number for number in self._desired_slots(key) if number not in live]
         if vacant:
-            found += [SlotKey(key.project, key.service, number) for number in vacant]
-            found.sort(key=_slot_number)
-        return found
+            slots += [SlotKey(key.project, key.service, number) for number in vacant]
+            slots.sort(key=_slot_number)
+        return slots
 
     def task_of(self, slot: AssignedTask | SlotKey, *, with_usage: bool = False) -> Task:
-        """Return one of `slots_of` as replies have it."""
+        """Return the API's view of one item of `slots_of`."""
         if isinstance(slot, AssignedTask):
             return self.task(slot, with_usage=with_usage)
-        return self._vacant(slot)
+        return self._vacant_slot(slot)
 
     def ports_of(self, slot: AssignedTask | SlotKey) -> tuple[PublishedPort, ...]:
         """Return the ports that one of `slots_of` has in replies."""
@@ -235,21 +237,25 @@ class State:
     def _count_slots(self, keys: Iterable[ServiceKey]) -> tuple[SlotStateCount, ...]:
         return _counts(slot for key in keys for slot in self._slots_to_count(key))
 
-    def _slots_to_count(self, key: ServiceKey) -> Iterator[_Counted]:
+    def _slots_to_count(self, key: ServiceKey) -> Iterator[_SlotSummary]:
         """Yield what `tasks_of` would, without the cost of making its replies."""
         live = set()
         for held in self.index.of_service(key):
             if not held.task.stop:
                 live.add(held.task.slot.slot)
-            if not self._is_over(held):
+            if not self._no_longer_counts(held):
                 report = self._report(held)
                 state = self._slot_state(held, report)[0]
                 yield state, self._is_looping(held, report, state), report
-        for number in self._wanted(key):
+        for number in self._desired_slots(key):
             if number not in live:
-                yield self._vacant(SlotKey(key.project, key.service, number)).state, False, None
+                yield (
+                    self._vacant_slot(SlotKey(key.project, key.service, number)).state,
+                    False,
+                    None,
+                )
 
-    def _wanted(self, key: ServiceKey) -> Iterable[int]:
+    def _desired_slots(self, key: ServiceKey) -> Iterable[int]:
         """Return the slots that a service should have.
 
         A global service has the slots of its tasks, so none are returned; for a global job those
@@ -258,14 +264,14 @@ class State:
         record = self.snapshot.services.get(key)
         if record is None or record.spec.dray.schedule:  # then only its runs have tasks
             return ()
-        if record.spec.mode.kind in _COUNTED:
+        if record.spec.mode.kind in _REPLICATED_KINDS:
             return range(1, record.spec.mode.replicas + 1)
         if record.spec.mode.kind is not ServiceModeKind.GLOBAL_JOB:
             return ()
         ended = (slot for slot in self.snapshot.job_verdicts if slot.service_key == key)
         return sorted(slot.slot for slot in ended if self._job_verdict(slot) is not None)
 
-    def _vacant(self, slot: SlotKey) -> Task:
+    def _vacant_slot(self, slot: SlotKey) -> Task:
         """Return a slot without a task: it waits for one, or its job has ended."""
         record = self.snapshot.services[slot.service_key]
         state, reason = SlotState.PENDING, ""
@@ -297,14 +303,16 @@ class State:
         if self.memory is None:
             return "there is no leader to place it"
         service = f"{slot.project}/{slot.service}"
-        told = (
+        reason = (
             self.memory.pending_reasons.get(slot)
             or self.memory.notes.get(f"{service}.{slot.slot}")
             or self.memory.notes.get(service)
         )
-        if told:
-            return told
-        is_taken = any(each.task.slot == slot for each in self.index.of_service(slot.service_key))
+        if reason:
+            return reason
+        is_taken = any(
+            assigned.task.slot == slot for assigned in self.index.of_service(slot.service_key)
+        )
         if is_taken:
             return "waits for the previous container to stop"
         return "waits for a node"
@@ -315,7 +323,7 @@ class State:
     def _observation(self, node_id: NodeId) -> NodeObservation | None:
         return self.memory.observed.nodes.get(node_id) if self.memory else None
 
-    def _is_over(self, held: AssignedTask) -> bool:
+    def _no_longer_counts(self, held: AssignedTask) -> bool:
         """Return whether a task is still assigned, but no longer counts for its service.
 
         It was told to stop and has ended, or it belongs to a global service on a node that is down.
@@ -335,7 +343,7 @@ class State:
         if self.memory is None:
             return SlotState.UNKNOWN, "no leader is connected to the nodes"
         observation = self._observation(held.node_id)
-        if observation is None or observation.condition not in _LIVE_STREAM:
+        if observation is None or observation.condition not in _CONNECTED_CONDITIONS:
             return SlotState.UNKNOWN, self._condition_text(held.node_id, observation)
         if (observation.faults or observation.unread) and not _is_known_down(report):
             node = self.snapshot.nodes.get(held.node_id)
@@ -362,7 +370,14 @@ class State:
         if report.state is not AttemptState.PULLING:
             return None
         pulls = self.memory.pulls.get(node_id, ())
-        pull = next((each for each in pulls if image in (each.reference, _tag(each))), None)
+        pull = next(
+            (
+                progress
+                for progress in pulls
+                if image in (progress.reference, _without_digest(progress))
+            ),
+            None,
+        )
         return pull if pull and (pull.done_bytes or not report.reason) else None
 
     def _condition_text(self, node_id: NodeId, observation: NodeObservation | None) -> str:
@@ -375,7 +390,7 @@ class State:
     # --- services and projects ---
 
     def service(self, record: ServiceRecord) -> Service:
-        """Return one service as replies have it.
+        """Return the API's view of one service.
 
         Args:
             record: Its newest revision, or an older one that is asked for by number.
@@ -384,26 +399,26 @@ class State:
         tasks = self.tasks_of(key)
         rollout = self._rollout(key, tasks)
         is_rolling = rollout is not None and rollout.state is RolloutState.RUNNING
-        is_rolling &= self._desired(key, tasks) > 0  # without a slot it stands still
+        is_rolling &= self._desired_count(key, tasks) > 0  # without a slot it stands still
         converged_unix_s = self._converged_unix_s(key, tasks)
         is_watched = self.now_unix_s < converged_unix_s < NEVER
-        unpublished, is_published = self._unpublished(key)
+        unpublished, is_published = self._publish_failures(key)
         stuck = stuck_runs(self.snapshot, record, self.tasks_of, self.now_unix_s)
         others = (*drain_blockers(self.snapshot, self.memory, tasks), *unpublished, *stuck)
-        problems = (*self._node_waits(key, tasks), *self._problems(tasks), *others)
+        problems = (*self._lost_node_notes(key, tasks), *self._problems(tasks), *others)
         return Service(
             record,
             _counts((task.state, task.is_crash_looping, task.observed) for task in tasks),
-            self._desired(key, tasks),
+            self._desired_count(key, tasks),
             # A rollout may be rolled back until the leader has completed it.
             converged_unix_s <= self.now_unix_s and not is_rolling and is_published,
             rollout,
-            (*problems, *self._uncertified(record))[:PROBLEMS_MAX],
+            (*problems, *self._certificate_problems(record))[:PROBLEMS_MAX],
             converged_unix_s if is_watched else 0.0,
-            0 if is_rolling else self._failed(key, tasks),
+            0 if is_rolling else self._count_failed(key, tasks),
         )
 
-    def _node_waits(self, key: ServiceKey, tasks: list[Task]) -> tuple[str, ...]:
+    def _lost_node_notes(self, key: ServiceKey, tasks: list[Task]) -> tuple[str, ...]:
         """Return the leader's note on tasks that wait for a lost node: its volumes, or a delay."""
         note = self.memory.notes.get(f"{key.project}/{key.service}", "") if self.memory else ""
         is_about_node = RECOVER_COMMAND in note or FAILOVER_DELAY in note
@@ -411,9 +426,9 @@ class State:
         return (note,) if is_waiting else ()
 
     def _problems(self, tasks: list[Task]) -> list[str]:
-        """Return the reasons of slots that are not as they should be; pulls come last.
+        """Return the reasons of slots that are not in the desired state; pulls come last.
 
-        If several nodes pull one image, only the pull with the most left is reported.
+        If several nodes pull one image, only the pull with the most bytes remaining is reported.
         """
         others: list[Task] = []
         pulls: dict[str, PullProgress] = {}
@@ -423,45 +438,53 @@ class State:
             if pull is None:
                 others.append(task)
             else:
-                pulls[task.image] = max(pulls.get(task.image, pull), pull, key=_left_bytes)
+                pulls[task.image] = max(pulls.get(task.image, pull), pull, key=_remaining_bytes)
         return [*_problems(others), *map(_pull_text, pulls.values())]
 
-    def _failed(self, key: ServiceKey, tasks: list[Task]) -> int:
+    def _count_failed(self, key: ServiceKey, tasks: list[Task]) -> int:
         """Return how many slots have failed and will not be restarted."""
         record = self.snapshot.services.get(key)
         if record is None or record.spec.mode.kind not in JOB_KINDS:
             given_up = (task for task in tasks if _is_given_up(task, record))
             return sum(self._is_current(key, task.service_revision) for task in given_up)
-        slots = (SlotKey(key.project, key.service, number) for number in self._wanted(key))
+        slots = (SlotKey(key.project, key.service, number) for number in self._desired_slots(key))
         verdicts = map(self._job_verdict, slots)
         return sum(verdict is not None and verdict.exit_code != 0 for verdict in verdicts)
 
     def has_failed(self, key: ServiceKey) -> bool:
-        """Return whether all tasks of a service have ended for good, and one of them has failed."""
-        found = [self._report(each) for each in self.index.of_service(key) if not each.task.stop]
-        ends = [
-            each.state
-            for each in found
-            if each and each.state in TERMINAL_ATTEMPT_STATES and not each.next_attempt_unix_s
+        """Return whether all tasks of a service have exited permanently, and one has failed."""
+        reports = [
+            self._report(assigned)
+            for assigned in self.index.of_service(key)
+            if not assigned.task.stop
         ]
-        return len(ends) == len(found) and any(end is not AttemptState.COMPLETED for end in ends)
+        ends = [
+            report.state
+            for report in reports
+            if report and report.state in TERMINAL_ATTEMPT_STATES and not report.next_attempt_unix_s
+        ]
+        return len(ends) == len(reports) and any(end is not AttemptState.COMPLETED for end in ends)
 
-    def _unpublished(self, key: ServiceKey) -> tuple[list[str], bool]:
+    def _publish_failures(self, key: ServiceKey) -> tuple[list[str], bool]:
         """Return the nodes that could not publish a service's ports, and whether any node could."""
-        said = f"{key.project}/{key.service}{UNPUBLISHED}"
-        found: list[str] = []
+        marker = f"{key.project}/{key.service}{UNPUBLISHED}"
+        failures: list[str] = []
         for node_id, observation in self.memory.observed.nodes.items() if self.memory else ():
             for fault in observation.faults:
-                _, mark, after = fault.message.partition(said)
+                _, mark, after = fault.message.partition(marker)
                 node = self.snapshot.nodes.get(node_id)
                 if mark and node is not None and observation.condition is NodeCondition.READY:
-                    found.append(f"not published on node {node.name}: {after.partition('; ')[0]}")
-        is_published = not found or len(found) < sum(1 for _ in self.ready_nodes())
-        return sorted(found), is_published
+                    failures.append(
+                        f"not published on node {node.name}: {after.partition('; ')[0]}"
+                    )
+        is_published = not failures or len(failures) < sum(1 for _ in self.ready_nodes())
+        return sorted(failures), is_published
 
-    def _uncertified(self, record: ServiceRecord) -> list[str]:
+    def _certificate_problems(self, record: ServiceRecord) -> list[str]:
         """Return why host names of a service have no certificate, or will soon have none."""
-        routes = (each for each in record.spec.dray.ingress if each.scheme is IngressScheme.HTTPS)
+        routes = (
+            route for route in record.spec.dray.ingress if route.scheme is IngressScheme.HTTPS
+        )
         hosts = dict.fromkeys(host for route in routes for host in route.hosts)
         keys = (self.snapshot.ingress_keys.get(host) for host in hosts)
         return [
@@ -476,7 +499,7 @@ class State:
         if verdict is None:
             return None
         updated = sum(
-            _is_well(task) and self._is_current(key, task.service_revision)
+            _is_ready(task) and self._is_current(key, task.service_revision)
             for task in tasks
             if task.task_id is not None
         )
@@ -487,30 +510,34 @@ class State:
             verdict.from_revision,
             verdict.to_revision,
             updated,
-            self._desired(key, tasks),
+            self._desired_count(key, tasks),
             len(verdict.failed_slots),
             verdict.started_unix_s,
             verdict.message or (canary_message(verdict, canary) if canary else ""),
             canary,
         )
 
-    def _desired(self, key: ServiceKey, tasks: list[Task]) -> int:
+    def _desired_count(self, key: ServiceKey, tasks: list[Task]) -> int:
         record = self.snapshot.services.get(key)
         if record is None or record.spec.dray.schedule:
             return 0
-        if record.spec.mode.kind in _COUNTED:
+        if record.spec.mode.kind in _REPLICATED_KINDS:
             return record.spec.mode.replicas
         return len({task.slot for task in tasks if not task.is_stopping})
 
     def _converged_unix_s(self, key: ServiceKey, tasks: list[Task]) -> float:
-        """Return since when every slot is as asked, and no other task of the service is left.
+        """Return since when every slot is in the desired state, with no surplus task left.
 
         In the future: tasks must only run until then. `NEVER`: more than that is missing.
         """
         record = self.snapshot.services.get(key)
         if record is None or self.memory is None:
             return NEVER
-        if not tasks and record.spec.mode.kind not in _COUNTED and self._is_awaited(key):
+        if (
+            not tasks
+            and record.spec.mode.kind not in _REPLICATED_KINDS
+            and self._may_still_get_tasks(key)
+        ):
             return NEVER
         if record.spec.mode.kind in JOB_KINDS:
             is_done = all(
@@ -520,22 +547,22 @@ class State:
             )
             return 0.0 if is_done else NEVER
         slots = [task.slot for task in tasks]
-        if len(slots) != len(set(slots)) or len(slots) != self._desired(key, tasks):
+        if len(slots) != len(set(slots)) or len(slots) != self._desired_count(key, tasks):
             return NEVER
         for task in tasks:
-            if task.task_id is None or not _is_as_asked(task, record):
+            if task.task_id is None or not _is_in_desired_state(task, record):
                 return NEVER
             if not self._is_current(key, task.service_revision):
                 return NEVER
         monitor_s = record.spec.update.monitor_s
-        found = [self._stable_unix_s(task, monitor_s) for task in tasks]
+        stable_times = [self._stable_unix_s(task, monitor_s) for task in tasks]
         rollout = self.snapshot.rollouts.get(key)
         if rollout is not None and rollout.state is RolloutState.RUNNING and rollout.batches:
             settled = [batch.settled_unix_s for batch in rollout.batches]
-            found.append(max(settled) + monitor_s if all(settled) else NEVER)
-        return max(found, default=0.0)
+            stable_times.append(max(settled) + monitor_s if all(settled) else NEVER)
+        return max(stable_times, default=0.0)
 
-    def _is_awaited(self, key: ServiceKey) -> bool:
+    def _may_still_get_tasks(self, key: ServiceKey) -> bool:
         """Return whether a global service without tasks may get some: it was not planned yet."""
         assert self.memory is not None
         planned = self.memory.planned
@@ -639,7 +666,7 @@ class State:
 
     def ready_nodes(self) -> Iterator[NodeRecord]:
         """Yield the nodes that are ready, by name."""
-        for record in sorted(self.snapshot.nodes.values(), key=lambda each: each.name):
+        for record in sorted(self.snapshot.nodes.values(), key=lambda node: node.name):
             observation = self._observation(record.node_id)
             if observation is not None and observation.condition is NodeCondition.READY:
                 yield record
@@ -648,7 +675,7 @@ class State:
 def ports_bytes(ports: Iterable[PublishedPort]) -> int:
     """Return about how many bytes ports take in a reply, without encoding them."""
     texts = ((port.host_ip, port.name, port.app_protocol) for port in ports)
-    return sum(_PORT_BYTES + sum(map(len, each)) for each in texts)
+    return sum(_PORT_BYTES + sum(map(len, fields)) for fields in texts)
 
 
 def _slot_number(slot: AssignedTask | SlotKey) -> int:
@@ -680,7 +707,7 @@ def _is_known_down(report: AttemptReport | None) -> bool:
     return report.state in TERMINAL_ATTEMPT_STATES or report.health is Health.UNHEALTHY
 
 
-def _is_well(task: Task) -> bool:
+def _is_ready(task: Task) -> bool:
     """Return whether a task runs, and its health check, if it has one, has succeeded."""
     health = task.observed.health if task.observed else Health.NONE
     return task.state is SlotState.RUNNING and health is not Health.STARTING
@@ -694,34 +721,34 @@ def _is_given_up(task: Task, record: ServiceRecord | None) -> bool:
     if record is None or task.service_revision == record.revision:
         return True
     # It ended by an earlier restart rule.
-    is_own_end = report.state is AttemptState.FAILED
-    return not (is_own_end and record.spec.task.restart.always_restarts(is_success=False))
+    has_exited = report.state is AttemptState.FAILED
+    return not (has_exited and record.spec.task.restart.always_restarts(is_success=False))
 
 
-def _is_as_asked(task: Task, record: ServiceRecord) -> bool:
-    """Return whether a task is well, or has completed and will not be restarted."""
-    may_end = record.spec.task.restart.condition in _MAY_END
+def _is_in_desired_state(task: Task, record: ServiceRecord) -> bool:
+    """Return whether a task is ready, or has completed and will not be restarted."""
+    may_end = record.spec.task.restart.condition in _NON_RESTARTING_CONDITIONS
     if task.observed is not None and task.observed.is_asleep:
         return True
-    return _is_well(task) or (may_end and task.state is SlotState.COMPLETED)
+    return _is_ready(task) or (may_end and task.state is SlotState.COMPLETED)
 
 
 def _problems(tasks: list[Task]) -> tuple[str, ...]:
-    """Return the reasons of slots that are not as they should be, most frequent first."""
+    """Return the reasons of slots that are not in the desired state, most frequent first."""
     fine = (SlotState.COMPLETED, SlotState.STOPPING)
     troubled = (task for task in tasks if task.state not in fine or task.is_crash_looping)
     reasons = Counter(task.reason for task in troubled if task.reason)
     reasons[UNCHECKED] = sum(
-        task.state is SlotState.RUNNING and not _is_well(task) for task in tasks
+        task.state is SlotState.RUNNING and not _is_ready(task) for task in tasks
     )
     return tuple(reason for reason, count in reasons.most_common(PROBLEMS_MAX) if count)
 
 
-def _left_bytes(pull: PullProgress) -> float:
+def _remaining_bytes(pull: PullProgress) -> float:
     return pull.total_bytes - pull.done_bytes if pull.total_bytes else math.inf
 
 
-def _tag(pull: PullProgress) -> str:
+def _without_digest(pull: PullProgress) -> str:
     """Return the image of a pull without the digest that it is pinned to."""
     return pull.reference.partition("@")[0]
 
@@ -730,11 +757,15 @@ def _pull_text(pull: PullProgress) -> str:
     """Return the progress of a pull: "pulling nginx:1.29: 120 of 480 MB"."""
     done, total = (round(size / _MB) for size in (pull.done_bytes, pull.total_bytes))
     if total:
-        return f"pulling {_tag(pull)}: {done} of {total} MB"
-    return f"pulling {_tag(pull)}: {done} MB" if done else f"pulling {_tag(pull)}"
+        return f"pulling {_without_digest(pull)}: {done} of {total} MB"
+    return (
+        f"pulling {_without_digest(pull)}: {done} MB"
+        if done
+        else f"pulling {_without_digest(pull)}"
+    )
 
 
-def _counts(slots: Iterable[_Counted]) -> tuple[SlotStateCount, ...]:
+def _counts(slots: Iterable[_SlotSummary]) -> tuple[SlotStateCount, ...]:
     counts: Counter[SlotState] = Counter()
     looping: Counter[SlotState] = Counter()
     restarts: Counter[SlotState] = Counter()

@@ -1,4 +1,4 @@
-"""Lists what came before the current tasks of a service, for `dray ps -a`."""
+"""Lists a service's earlier containers and replaced tasks, for `dray ps -a`."""
 
 from __future__ import annotations
 

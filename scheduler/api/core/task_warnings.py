@@ -1,4 +1,4 @@
-"""Explains what is wrong with a task although its container runs, or why that is not known."""
+"""Builds warnings for running tasks: crash loops, unsuitable nodes and stale node reports."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The calls that read."""
+"""Handlers of the read-only RPCs."""

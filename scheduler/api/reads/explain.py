@@ -1,4 +1,4 @@
-"""Answers why a service is not as it was asked to be."""
+"""Handles `dray explain`: reports why a service is not in its desired state."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ __all__ = ["Explanations"]
 
 LOG_LINES_DEFAULT: Final = 10
 LOG_LINES_MAX: Final = 100
-LOG_S: Final = 1.5  # for the last lines of all tasks; without them the rest is still told
+LOG_S: Final = 1.5  # for the log tails; the rest is reported without them
 ATTEMPTS_MAX: Final = 10
-RESTARTING_MAX: Final = 10  # tasks whose lines are read
-_TROUBLED: Final = frozenset({SlotState.FAILED, SlotState.UNHEALTHY})
+RESTARTING_MAX: Final = 10  # tasks whose logs are read
+_FAILING_STATES: Final = frozenset({SlotState.FAILED, SlotState.UNHEALTHY})
 
 
 class Explanations:
-    """The explaining calls of one scheduler."""
+    """One scheduler's handler of `ExplainService`."""
 
     def __init__(self, environment: Environment, states: States, previews: Previews) -> None:
         """Answer from `states`, and from plans of `previews`."""
@@ -45,7 +45,7 @@ class Explanations:
         self._states = states
 
     async def explain_service(self, request: cluster_pb2.ExplainServiceRequest) -> Answer:
-        """Explain why a service is not as it was asked to be."""
+        """Explain why a service is not in its desired state."""
         wanted = request.log_lines_max if request.HasField("log_lines_max") else LOG_LINES_DEFAULT
         if not 0 <= wanted <= LOG_LINES_MAX:
             raise InvalidRequest(
@@ -59,10 +59,10 @@ class Explanations:
             state, lambda state: (state.service(record), state.tasks_of(key))
         )
         planned = await self._previews.of(state.memory, state.snapshot, key)
-        pending = planned.unplaced or _vacant(tasks)
-        troubled = [task for task in tasks if _is_troubled(task)][:RESTARTING_MAX]
+        pending = planned.unplaced or _pending_explanations(tasks)
+        troubled = [task for task in tasks if _is_failing(task)][:RESTARTING_MAX]
         restarting = await asyncio.gather(
-            *(self._restart(state, task, wanted) for task in troubled)
+            *(self._explain_restart(state, task, wanted) for task in troubled)
         )
         reply = ExplainServiceResponse(
             service=service,
@@ -72,22 +72,26 @@ class Explanations:
             job=await asyncio.to_thread(job_of, state, key),
         )
         problems = "\n".join(service.problems)
-        warnings = (each for each in planned.warnings if each.split(": ", 1)[-1] not in problems)
+        warnings = (
+            warning for warning in planned.warnings if warning.split(": ", 1)[-1] not in problems
+        )
         return Answer(reply, state, tuple(warnings))
 
-    async def _restart(self, state: State, task: Task, lines_max: int) -> RestartExplanation:
-        """Return the attempts and last lines of a task that does not stay up."""
+    async def _explain_restart(
+        self, state: State, task: Task, lines_max: int
+    ) -> RestartExplanation:
+        """Return the attempts and log tail of a task that keeps restarting."""
         assert task.task_id is not None
-        lines = await self._last_lines(task, lines_max) if lines_max else ()
+        lines = await self._log_tail(task, lines_max) if lines_max else ()
         earlier = state.memory.earlier.get(task.task_id, ()) if state.memory else ()
         attempts = (*((task.observed,) if task.observed else ()), *earlier)[:ATTEMPTS_MAX]
         return RestartExplanation(task.slot, task.task_id, task.node_name, attempts, lines)
 
-    async def _last_lines(self, task: Task, lines_max: int) -> tuple[LogLine, ...]:
-        """Return the last lines of a task, as far as its node sends them in time."""
+    async def _log_tail(self, task: Task, lines_max: int) -> tuple[LogLine, ...]:
+        """Return a task's log tail, as far as its node sends it in time."""
         assert task.node_id is not None
         query = LogQuery(task.slot.project, (task.slot.service,), (task.slot.slot,), tail=lines_max)
-        found: list[LogLine] = []
+        lines: list[LogLine] = []
         try:
             async with (
                 asyncio.timeout(LOG_S),
@@ -95,19 +99,19 @@ class Explanations:
             ):
                 async for message in relay.output():
                     if isinstance(message, LogLines):
-                        found += [each for each in message.lines if each.task_id == task.task_id]
+                        lines += [line for line in message.lines if line.task_id == task.task_id]
         except (DrayError, TimeoutError):
-            return tuple(found[-lines_max:])
-        return tuple(found[-lines_max:])
+            return tuple(lines[-lines_max:])
+        return tuple(lines[-lines_max:])
 
 
-def _is_troubled(task: Task) -> bool:
-    """Return whether a task does not stay up, or is not well."""
+def _is_failing(task: Task) -> bool:
+    """Return whether a task has failed, is unhealthy, or has restarted."""
     restarts = task.observed.restarts if task.observed else 0
-    return task.task_id is not None and (task.state in _TROUBLED or restarts > 0)
+    return task.task_id is not None and (task.state in _FAILING_STATES or restarts > 0)
 
 
-def _vacant(tasks: list[Task]) -> tuple[PendingExplanation, ...]:
+def _pending_explanations(tasks: list[Task]) -> tuple[PendingExplanation, ...]:
     """Return slots that have no task, grouped by the reason that the last round gave."""
     groups: dict[str, list[Task]] = {}
     for task in tasks:

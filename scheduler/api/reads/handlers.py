@@ -1,4 +1,4 @@
-"""Answers the reading calls: each makes its reply of a request and the state."""
+"""Handles the read-only RPCs for the cluster, projects, services, tasks, nodes and events."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ STATUS_LISTED_MAX: Final = 16  # schedulers, and servers of etcd, in a status
 
 
 class Reads:
-    """The reading calls of one scheduler."""
+    """One scheduler's handlers of the read-only RPCs."""
 
     def __init__(self, environment: Environment, states: States) -> None:
         """Answer from `states`."""
@@ -86,7 +86,7 @@ class Reads:
     # --- the cluster ---
 
     async def get_cluster_info(self, request: cluster_pb2.GetClusterInfoRequest) -> Answer:
-        """Return which cluster this is."""
+        """Return the cluster record and this scheduler's version."""
         state = self._states.current()
         version = self._environment.version
         return Answer(
@@ -102,7 +102,7 @@ class Reads:
         full_here = await asyncio.to_thread(self._environment.full_etcd_disk)
         state = self._states.current()
         servers = etcd_statuses(
-            store, state, self._here(state), full_here, is_own=self._environment.runs_store
+            store, state, self._own_host(state), full_here, is_own=self._environment.runs_store
         )
         leader = self._environment.leadership.leader()
         memory = state.memory
@@ -118,7 +118,7 @@ class Reads:
         )
         return Answer(reply, state)
 
-    def _here(self, state: State) -> str:
+    def _own_host(self, state: State) -> str:
         """Return the host that this scheduler is reached at; empty: it is not in the store."""
         record = state.snapshot.schedulers.get(self._environment.scheduler_id)
         address = _address(record.address) if record else None
@@ -129,11 +129,11 @@ class Reads:
         if state.index.task_count <= COUNTED_AT_ONCE_MAX:
             return state.slot_counts()
         async with self._counting:
-            clock, kept = self._environment.clock, self._counts
+            clock, cached = self._environment.clock, self._counts
             is_observed = state.memory is not None
-            is_new = kept is not None and clock.monotonic_s() - kept[0] <= COUNTS_KEPT_S
-            if kept is not None and is_new and kept[1] is is_observed:
-                return kept[2]
+            is_new = cached is not None and clock.monotonic_s() - cached[0] <= COUNTS_KEPT_S
+            if cached is not None and is_new and cached[1] is is_observed:
+                return cached[2]
             counts = await self._states.beside(state, State.slot_counts)
             self._counts = (clock.monotonic_s(), is_observed, counts)
             return counts
@@ -189,9 +189,9 @@ class Reads:
 
         page = self.page(request, keys, size)
         services = page.state.snapshot.services
-        found = tuple(page.state.service(services[key]) for key in page.items)
+        views = tuple(page.state.service(services[key]) for key in page.items)
         return Answer(
-            ListServicesResponse(services=found, next_page_token=page.next_token), page.state
+            ListServicesResponse(services=views, next_page_token=page.next_token), page.state
         )
 
     async def list_revisions(self, request: cluster_pb2.ListRevisionsRequest) -> Answer:
@@ -215,7 +215,9 @@ class Reads:
         if request.HasField("to_revision"):
             to = find_revision(state.snapshot, newest, request.to_revision)
         older = [
-            each for each in revisions_of(state.snapshot, newest) if each.revision < to.revision
+            revision
+            for revision in revisions_of(state.snapshot, newest)
+            if revision.revision < to.revision
         ]
         if request.HasField("from_revision"):
             before = find_revision(state.snapshot, newest, request.from_revision)
@@ -228,10 +230,10 @@ class Reads:
                 hint="see `dray history`",
             )
         project, service = request.project, request.service
-        found = service_changes(
+        by_service = service_changes(
             ProjectSpec(project, (before.spec,)), ProjectSpec(project, (to.spec,))
         )
-        _, changes = found.get(service, (None, ()))
+        _, changes = by_service.get(service, (None, ()))
         reply = DiffRevisionsResponse(
             from_revision=before.revision, to_revision=to.revision, changes=changes
         )
@@ -255,12 +257,12 @@ class Reads:
         page = self.page(
             request,
             lambda state: _tasks(state, request),
-            lambda state, each: 0 if isinstance(each, Task) else ports_bytes(state.ports_of(each)),
+            lambda state, item: 0 if isinstance(item, Task) else ports_bytes(state.ports_of(item)),
         )
         usage = request.with_usage
         tasks = tuple(
-            each if isinstance(each, Task) else page.state.task_of(each, with_usage=usage)
-            for each in page.items
+            item if isinstance(item, Task) else page.state.task_of(item, with_usage=usage)
+            for item in page.items
         )
         return Answer(ListTasksResponse(tasks=tasks, next_page_token=page.next_token), page.state)
 
@@ -275,7 +277,7 @@ class Reads:
         reply = GetNodeResponse(
             node=state.node(record),
             orphans=memory.orphans.get(record.node_id, ()) if memory else (),
-            evidence=tuple(each for each in evidence if each.target == record.node_id),
+            evidence=tuple(finding for finding in evidence if finding.target == record.node_id),
         )
         return Answer(reply, state)
 
@@ -288,8 +290,8 @@ class Reads:
 
         page = self.page(request, ids)
         nodes = page.state.snapshot.nodes
-        found = tuple(page.state.node(nodes[node_id]) for node_id in page.items)
-        return Answer(ListNodesResponse(nodes=found, next_page_token=page.next_token), page.state)
+        views = tuple(page.state.node(nodes[node_id]) for node_id in page.items)
+        return Answer(ListNodesResponse(nodes=views, next_page_token=page.next_token), page.state)
 
     # --- events ---
 
@@ -311,7 +313,7 @@ class Reads:
 
 
 def _problems(state: State) -> tuple[str, ...]:
-    """Return the values, projects and nodes that are left alone because of errors."""
+    """Return the records, projects and nodes that are skipped because of errors."""
     damaged = (told_of(state.snapshot, key) for key in sorted(state.snapshot.damaged))
     others = state.memory.problems if state.memory else ()
     return tuple(islice(chain(damaged, others), PROBLEMS_MAX))
@@ -326,7 +328,7 @@ def _leader_status(leader: LeaderInfo | None) -> LeaderStatus | None:
 
 
 def _schedulers(state: State, leader: LeaderInfo | None) -> tuple[SchedulerStatus, ...]:
-    found = [
+    statuses = [
         SchedulerStatus(
             record.scheduler_id,
             _address(record.address),
@@ -335,10 +337,12 @@ def _schedulers(state: State, leader: LeaderInfo | None) -> tuple[SchedulerStatu
         )
         for record in state.snapshot.schedulers.values()
     ]
-    if leader is not None and all(each.scheduler_id != leader.scheduler_id for each in found):
-        found.append(SchedulerStatus(leader.scheduler_id, leader.address, leader.version, True))
-    found.sort(key=lambda each: str(each.address))
-    return tuple(found[:STATUS_LISTED_MAX])
+    if leader is not None and all(
+        status.scheduler_id != leader.scheduler_id for status in statuses
+    ):
+        statuses.append(SchedulerStatus(leader.scheduler_id, leader.address, leader.version, True))
+    statuses.sort(key=lambda status: str(status.address))
+    return tuple(statuses[:STATUS_LISTED_MAX])
 
 
 def _address(text: str) -> HostPort | None:
@@ -364,9 +368,9 @@ def _tasks(
         ]
         if request.with_history:
             items = sorted((*items, *task_history(state, key)), key=_slot_of)
-        for each in items:
-            if node_id is None or (not isinstance(each, SlotKey) and each.node_id == node_id):
-                yield each
+        for item in items:
+            if node_id is None or (not isinstance(item, SlotKey) and item.node_id == node_id):
+                yield item
 
 
 def _slot_of(item: AssignedTask | SlotKey | Task) -> SlotKey:
@@ -378,14 +382,14 @@ def _slot_of(item: AssignedTask | SlotKey | Task) -> SlotKey:
 def _events(state: State, request: cluster_pb2.ListEventsRequest) -> Iterator[Event]:
     try:
         kinds = {EventKind(number) for number in request.kinds if number}
-        least = EventLevel(request.level_min or EventLevel.INFO.value)
+        level_min = EventLevel(request.level_min or EventLevel.INFO.value)
     except ValueError as error:
         raise InvalidRequest(f"{error}: not known to this version of dray") from error
-    subjects = _subjects(state, request)
+    subjects = _subject_filter(state, request)
     for event in newest_first(state.snapshot.events):
         is_wanted = (
             (not kinds or event.kind in kinds)
-            and event.level.value >= least.value
+            and event.level.value >= level_min.value
             and (not request.HasField("since_unix_s") or event.unix_s >= request.since_unix_s)
             and (subjects is None or subjects(event.subject))
         )
@@ -393,8 +397,10 @@ def _events(state: State, request: cluster_pb2.ListEventsRequest) -> Iterator[Ev
             yield event
 
 
-def _subjects(state: State, request: cluster_pb2.ListEventsRequest) -> Callable[[str], bool] | None:
-    """Return which subjects are asked for; None: all."""
+def _subject_filter(
+    state: State, request: cluster_pb2.ListEventsRequest
+) -> Callable[[str], bool] | None:
+    """Return a predicate for the requested event subjects; None: all."""
     if request.node:
         name = find_node(state.snapshot, request.node).name
         return lambda subject: subject == f"node {name}"

@@ -1,4 +1,4 @@
-"""Answers the call about the cluster's proxies."""
+"""Handles `GetIngress`: reports the ingress routes with their certificates and traffic."""
 
 from __future__ import annotations
 
@@ -15,25 +15,25 @@ __all__ = ["IngressCalls"]
 
 
 class IngressCalls:
-    """The calls of one scheduler about the proxies."""
+    """One scheduler's handler of `GetIngress`."""
 
     def __init__(self, states: States) -> None:
         """Answer from `states`."""
         self._states = states
 
     async def get(self, _: cluster_pb2.GetIngressRequest) -> Answer:
-        """Return the routes, and how their certificates are."""
+        """Return the routes, and the status of their certificates."""
         state = self._states.current()
         snapshot = state.snapshot
         authority = snapshot.ingress_keys.get(IngressKey.AUTHORITY)
         reply = GetIngressResponse(
             is_enabled=acme_settings(snapshot) is not None,
-            routes=tuple(self._used(each, state) for each in route_statuses(snapshot)),
+            routes=tuple(self._with_traffic(status, state) for status in route_statuses(snapshot)),
             authority=authority.public if authority else b"",
         )
         return Answer(reply, state)
 
-    def _used(self, status: RouteStatus, state: State) -> RouteStatus:
+    def _with_traffic(self, status: RouteStatus, state: State) -> RouteStatus:
         """Return a route's status with its traffic, if this is the leader.
 
         Caddy 2.6 does not say which route a request with a password took.

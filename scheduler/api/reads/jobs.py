@@ -24,7 +24,7 @@ __all__ = ["job_of", "list_jobs"]
 NODES_MAX: Final = 100
 _RUN_BYTES: Final = 200  # of a run in a reply, without its reason and its nodes; about
 _NAME_BYTES: Final = 65  # of a node, at most
-_OVER: Final = frozenset({SlotState.COMPLETED, SlotState.FAILED})
+_FINISHED_STATES: Final = frozenset({SlotState.COMPLETED, SlotState.FAILED})
 
 
 async def list_jobs(reads: Reads, request: cluster_pb2.ListJobsRequest) -> Answer:
@@ -48,7 +48,7 @@ async def list_jobs(reads: Reads, request: cluster_pb2.ListJobsRequest) -> Answe
 
 
 def job_of(state: State, key: ServiceKey) -> Job | None:
-    """Return a service's runs; None: it is no job, and nobody ran it by hand. Reads files."""
+    """Return a job with its runs; None for a service that is no job and has none. Reads files."""
     job = _Runs(state).job(key)
     is_job = state.snapshot.services[key].spec.mode.kind in JOB_KINDS
     return job if is_job or job.runs else None
@@ -82,37 +82,37 @@ class _Runs:
     def __init__(self, state: State) -> None:
         self._state = state
         snapshot = state.snapshot
-        self._over: dict[ServiceKey, list[RunVerdict]] = {}
+        self._finished: dict[ServiceKey, list[RunVerdict]] = {}
         for (key, _), verdict in snapshot.run_verdicts.items():
-            self._over.setdefault(key, []).append(verdict)
-        self._under_way: dict[ServiceKey, list[ServiceRecord]] = {}
+            self._finished.setdefault(key, []).append(verdict)
+        self._in_progress: dict[ServiceKey, list[ServiceRecord]] = {}
         for key, record in snapshot.services.items():
             if (run := record.spec.dray.run) is not None:
                 job = ServiceKey(key.project, run.job)
-                self._under_way.setdefault(job, []).append(record)
-        self._ends: dict[ServiceKey, list[JobVerdict]] = {}
+                self._in_progress.setdefault(job, []).append(record)
+        self._slot_results: dict[ServiceKey, list[JobVerdict]] = {}
         for slot, end in snapshot.job_verdicts.items():
-            self._ends.setdefault(slot.service_key, []).append(end)
+            self._slot_results.setdefault(slot.service_key, []).append(end)
 
     def job(self, key: ServiceKey) -> Job:
-        """Return a job as replies have it."""
+        """Return the API's view of a job."""
         record = self._state.snapshot.services[key]
-        dray, clock = record.spec.dray, self._state.snapshot.cron_verdicts.get(key)
-        runs = [*map(self._from_service, self._under_way.get(key, ()))]
-        runs += map(self._from_verdict, self._over.get(key, ()))
+        dray, cron = record.spec.dray, self._state.snapshot.cron_verdicts.get(key)
+        runs = [*map(self._from_service, self._in_progress.get(key, ()))]
+        runs += map(self._from_verdict, self._finished.get(key, ()))
         runs.sort(key=lambda run: run.number, reverse=True)  # a wrong clock may have dated some
         if record.spec.mode.kind in JOB_KINDS and not dray.schedule and not _is_off(record):
-            own = self._from_service(record)  # it has no number
-            runs.insert(sum(run.created_unix_s >= own.created_unix_s for run in runs), own)
+            initial = self._from_service(record)  # it has no number
+            runs.insert(sum(run.created_unix_s >= initial.created_unix_s for run in runs), initial)
         return Job(
             key.project,
             key.service,
             dray.schedule,
             dray.schedule_timezone,
             self._next_unix_s(record),
-            clock.waits_unix_s if clock else 0.0,
-            clock.skipped_unix_s if clock else 0.0,
-            clock.skipped_reason if clock else "",
+            cron.waits_unix_s if cron else 0.0,
+            cron.skipped_unix_s if cron else 0.0,
+            cron.skipped_reason if cron else "",
             tuple(runs),
         )
 
@@ -142,7 +142,7 @@ class _Runs:
     def _from_service(self, record: ServiceRecord) -> Run:
         """Return a run that is under way, or that of a job that runs once when it is applied."""
         key, run = ServiceKey(record.project, record.spec.name), record.spec.dray.run
-        ends, tasks = self._ends.get(key, []), self._state.tasks_of(key)
+        ends, tasks = self._slot_results.get(key, []), self._state.tasks_of(key)
         started = [each.started_unix_s for each in ends]
         started += [each.observed.started_unix_s for each in tasks if each.observed]
         node_ids = [*(each.node_id for each in ends), *(each.node_id for each in tasks)]
@@ -172,4 +172,4 @@ def _is_off(record: ServiceRecord) -> bool:
 
 
 def _is_over(task: Task) -> bool:
-    return task.state in _OVER and task.task_id is None
+    return task.state in _FINISHED_STATES and task.task_id is None
