@@ -79,7 +79,7 @@ def _replace(given: argparse.Namespace, context: Context) -> ExitCode:
             "dray; then: `dray authority replace --finish`"
         )
         return ExitCode.CONVERGED
-    if (saved := context.settings.context) is not None:  # else one would lock oneself out
+    if (saved := context.settings.context) is not None:  # renew first, or this user is locked out
         contexts = Contexts(config_folder(dict(context.settings.environment)))
         ask(context, lambda client: renew(client, saved, contexts))
     reply = ask(context, lambda client: client.retire_authorities(force=given.force))

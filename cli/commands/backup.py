@@ -15,7 +15,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument(
         "file", metavar="FILE", help="the file, or a directory for a timestamped file"
     )
@@ -47,8 +47,8 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     now_s = SystemClock().unix_s()
     path = Path(given.file)
-    is_folder = path.is_dir()
-    if given.keep is not None and (given.keep < 1 or not is_folder):
+    is_directory = path.is_dir()
+    if given.keep is not None and (given.keep < 1 or not is_directory):
         raise UsageError("--keep needs a folder, and a number above 0")
     secret: Secret
     if given.key_file is not None:
@@ -57,7 +57,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
         secret = passphrase(given.passphrase_file, is_new=True)
     if given.keep is not None:
         remove_broken(path, now_s)
-    file = path / backup_name(now_s) if is_folder else path
+    file = path / backup_name(now_s) if is_directory else path
     backup(file, secret, Layout(), now_s)
     print(f"{file}: {bytes_text(file.stat().st_size)}", file=context.out)
     if given.keep is not None:

@@ -13,7 +13,7 @@ from dray.cli.exit_status import ExitCode
 
 __all__ = ["add_arguments", "run"]
 
-_BASH: Final = """\
+_BASH_TEMPLATE: Final = """\
 _dray() {{
   local word=${{COMP_WORDS[COMP_CWORD]}} words=""
   if [ "$COMP_CWORD" -eq 1 ]; then
@@ -38,7 +38,7 @@ _dray() {{
 }}
 complete -F _dray dray
 """
-_ZSH: Final = """\
+_ZSH_TEMPLATE: Final = """\
 #compdef dray
 _dray() {{
   local -a verbs
@@ -84,7 +84,7 @@ _FISH_OPTION: Final = "complete -c dray -n '{seen}' -l {option}\n"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument(
         "shell",
         choices=["bash", "zsh", "fish", "names", *KINDS],
@@ -105,24 +105,26 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     options: dict[tuple[str, ...], list[str]] = {}
     actions = {"scheduler": list(DAEMON_ACTIONS)}
     for verb in VERBS:
-        if found := actions_of(verb):
-            actions[verb] = list(found)
-            # Before those of the verb alone: the first pattern that fits counts.
-            options |= {(verb, action): _options(text) for action, text in found.items()}
-        options[verb,] = _options(help_of(verb))
+        if action_helps := actions_of(verb):
+            actions[verb] = list(action_helps)
+            # Before the command's own options: the first matching pattern wins.
+            options |= {
+                (verb, action): _long_options(text) for action, text in action_helps.items()
+            }
+        options[verb,] = _long_options(help_of(verb))
     if given.shell == "fish":
-        context.out.write(_fish(quoted, actions, options))
+        context.out.write(_fish_script(quoted, actions, options))
         return ExitCode.CONVERGED
-    name, form = ("words", _BASH) if given.shell == "bash" else ("found", _ZSH)
-    patterns = {_pattern(words): found for words, found in options.items()}
-    cases = {"options": _cases(name, patterns), "actions": _cases(name, actions)}
+    name, form = ("words", _BASH_TEMPLATE) if given.shell == "bash" else ("found", _ZSH_TEMPLATE)
+    patterns = {_case_pattern(words): flags for words, flags in options.items()}
+    cases = {"options": _case_branches(name, patterns), "actions": _case_branches(name, actions)}
     described = " ".join(f"'{verb}:{text}'" for verb, text in quoted.items())
     text = form.format(verbs=" ".join(VERBS), described=described, **cases)
     context.out.write(text)
     return ExitCode.CONVERGED
 
 
-def _options(text: str) -> list[str]:
+def _long_options(text: str) -> list[str]:
     """Return the long options that appear in a help text."""
     import re
 
@@ -132,17 +134,19 @@ def _options(text: str) -> list[str]:
     return sorted(set(re.findall(r"(?<![\w-])--[a-z][a-z-]*[a-z]", arguments)))
 
 
-def _pattern(words: tuple[str, ...]) -> str:
+def _case_pattern(words: tuple[str, ...]) -> str:
     """Return the pattern of a verb and its action, or of a verb and whatever follows it."""
     return f"'{' '.join(words)}'" if len(words) > 1 else f"'{words[0]} '*"
 
 
-def _cases(name: str, found: Mapping[str, list[str]]) -> str:
+def _case_branches(name: str, words_by_pattern: Mapping[str, list[str]]) -> str:
     """Return the branches that give a variable the words for each pattern."""
-    return "\n".join(f'      {key}) {name}="{" ".join(each)}" ;;' for key, each in found.items())
+    return "\n".join(
+        f'      {key}) {name}="{" ".join(words)}" ;;' for key, words in words_by_pattern.items()
+    )
 
 
-def _fish(
+def _fish_script(
     texts: Mapping[str, str],
     actions: Mapping[str, list[str]],
     options: Mapping[tuple[str, ...], list[str]],
@@ -151,7 +155,7 @@ def _fish(
     for verb, words in actions.items():
         lines.append(_FISH_ACTIONS.format(verb=verb, actions=" ".join(words)))
     lines.append(_FISH_NAMES)
-    for key, found in options.items():
+    for key, flags in options.items():
         seen = "; and ".join(f"__fish_seen_subcommand_from {word}" for word in key)
-        lines += [_FISH_OPTION.format(seen=seen, option=name[2:]) for name in found]
+        lines += [_FISH_OPTION.format(seen=seen, option=name[2:]) for name in flags]
     return "".join(lines)

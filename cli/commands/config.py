@@ -20,7 +20,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     add_compose(parser)
     add_format(parser, OutputFormat.YAML, OutputFormat.JSON)
     parser.add_argument("--no-interpolate", action="store_true", help="do not replace variables")
@@ -92,8 +92,8 @@ def _check(
 ) -> ExitCode:
     """Print the project's errors and unsupported keys.
 
-    What dray cannot carry out does not keep a project from being shown: `--check` and `--quiet` are
-    about it.
+    Unsupported keys do not keep a project from being printed; only `--check` and `--quiet` fail on
+    them.
     """
     from dray.compose.loading import problems_of, project_of, refusals_of
 
@@ -101,8 +101,11 @@ def _check(
     if problems := problems_of(reading, projected):
         status = _refuse(problems, context)
         if is_full:
-            told = {problem.path for problem in problems}
-            _list_refusals((each for each in projected.refusals if each.path not in told), context)
+            reported_paths = {problem.path for problem in problems}
+            _list_refusals(
+                (refusal for refusal in projected.refusals if refusal.path not in reported_paths),
+                context,
+            )
         return status
     for problem in canonical.warnings:
         context.warn(f"warning: {problem}")
@@ -126,15 +129,17 @@ def _list_refusals(refused: Iterable[Problem], context: Context) -> None:
 
 def _show(config: Mapping[str, Any], given: argparse.Namespace, context: Context) -> None:
     if given.services:
-        _lines(context, sorted(config["services"]))
+        _print_lines(context, sorted(config["services"]))
     elif given.images:
         name = config["name"]
         services = config["services"].items()
-        _lines(context, [each.get("image") or f"{name}-{key}" for key, each in services])
+        _print_lines(
+            context, [service.get("image") or f"{name}-{key}" for key, service in services]
+        )
     elif given.volumes:
-        _lines(context, sorted(config.get("volumes") or ()))
+        _print_lines(context, sorted(config.get("volumes") or ()))
     elif given.hash is not None:
-        _lines(context, _digests(config, given.hash))
+        _print_lines(context, _digests(config, given.hash))
     else:
         from dray.cli.screen.render import show_plain
         from dray.compose.canonical.printed import yaml_text
@@ -146,7 +151,7 @@ def _show(config: Mapping[str, Any], given: argparse.Namespace, context: Context
             context.out.write(yaml_text(config, escape=not given.no_interpolate))
 
 
-def _lines(context: Context, lines: list[str]) -> None:
+def _print_lines(context: Context, lines: list[str]) -> None:
     context.out.writelines(f"{line}\n" for line in lines)
 
 

@@ -43,22 +43,24 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _list(_given: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
-    found = []
+    saved_contexts = []
     for name in contexts.names():
         try:
-            found.append(contexts.read(name))
+            saved_contexts.append(contexts.read(name))
         except UsageError as error:
             context.warn(str(error))
-    _show(found, context)
+    _show(saved_contexts, context)
     return ExitCode.CONVERGED
 
 
-def _show(found: list[Any], context: Context) -> None:
+def _show(saved_contexts: list[Any], context: Context) -> None:
     from dray.cli.views.access import ContextsView
     from dray.clock import SystemClock
 
-    used = context.settings.context
-    context.show(ContextsView(found, used.name if used else "", SystemClock().unix_s()))
+    current = context.settings.context
+    context.show(
+        ContextsView(saved_contexts, current.name if current else "", SystemClock().unix_s())
+    )
 
 
 def _use(given: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
@@ -71,7 +73,7 @@ def _use(given: argparse.Namespace, context: Context, contexts: Contexts) -> Exi
     return ExitCode.CONVERGED
 
 
-def _named(given: argparse.Namespace, context: Context, contexts: Contexts) -> Any:
+def _select_context(given: argparse.Namespace, context: Context, contexts: Contexts) -> Any:
     """Return the named context, or the current one."""
     if given.name:
         return contexts.read(given.name)
@@ -83,7 +85,7 @@ def _named(given: argparse.Namespace, context: Context, contexts: Contexts) -> A
 
 
 def _show_one(given: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
-    _show([_named(given, context, contexts)], context)
+    _show([_select_context(given, context, contexts)], context)
     return ExitCode.CONVERGED
 
 
@@ -94,7 +96,7 @@ def _renew(given: argparse.Namespace, context: Context, contexts: Contexts) -> E
     from dray.cli.connection import ask
     from dray.cli.views.text import instant
 
-    saved = _named(given, context, contexts)
+    saved = _select_context(given, context, contexts)
     if context.settings.context == saved:  # `--host` may name where the cluster is now
         saved = dataclasses.replace(saved, hosts=context.settings.hosts)
     settings = dataclasses.replace(

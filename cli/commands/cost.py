@@ -17,7 +17,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     add_format(parser)
 
 
@@ -26,7 +26,7 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.settings import OutputFormat
 
-    view = ask(context, _cost)
+    view = ask(context, _fetch_costs)
     context.show(view)
     if view.spare and context.settings.output_format in (None, OutputFormat.TABLE):
         names, saves = ", ".join(sorted(view.spare)), sum(view.spare.values())
@@ -38,7 +38,7 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-async def _cost(client: Client) -> CostView:
+async def _fetch_costs(client: Client) -> CostView:
     from dray.cli.views.cost import cost_of, price_of
     from dray.errors import FailedPrecondition
     from dray.model import GLOBAL_KINDS, ServiceKey
@@ -50,8 +50,8 @@ async def _cost(client: Client) -> CostView:
             "no machine has a price",
             hint="set the price of an hour: `dray node label n1 price=0.12`",
         )
-    records = [each.record for each in (await client.list_services()).services]
-    specs = {ServiceKey(each.project, each.spec.name): each.spec for each in records}
+    records = [service.record for service in (await client.list_services()).services]
+    specs = {ServiceKey(record.project, record.spec.name): record.spec for record in records}
     tasks = (await client.list_tasks()).tasks
     busy = {
         task.node_name

@@ -17,7 +17,7 @@ __all__ = ["add_arguments", "copied", "run", "sides"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     add_project(parser)
     parser.add_argument("-a", "--archive", action="store_true", help="keep owner and group")
     parser.add_argument("-L", "--follow-link", action="store_true", help="follow symbolic links")
@@ -40,7 +40,7 @@ def sides(
     """Return the name and path of source and target; None for the local side.
 
     Raises:
-        UsageError: Both are here, or neither; `example` says how it is done.
+        UsageError: Both are local, or neither is; `example` is the hint.
     """
     from dray.cli.exit_status import UsageError
 
@@ -58,8 +58,8 @@ def sides(
 def _elsewhere(text: str) -> tuple[str, str] | None:
     """Return the name and the path of `NAME:PATH`; None for a local path."""
     name, colon, path = text.partition(":")
-    is_here = not colon or not name or name[0] in "./~" or not path.startswith("/")
-    return None if is_here else (name, path)
+    is_local = not colon or not name or name[0] in "./~" or not path.startswith("/")
+    return None if is_local else (name, path)
 
 
 async def _copy(
@@ -73,8 +73,8 @@ async def _copy(
     from dray.views import CopyOptions, TaskTarget
 
     name, path = source or target or ("", "")
-    meant = named(name, given, context)
-    task = TaskTarget(project=meant.project, service=meant.service, slot=meant.slot)
+    service = named(name, given, context)
+    task = TaskTarget(project=service.project, service=service.service, slot=service.slot)
     options = CopyOptions(task, path, given.archive, follow_links=given.follow_link)
     async with connected(context) as client:
         await copied(client, context, given, options, is_out=source is not None)
@@ -95,8 +95,8 @@ async def copied(
     from dray.cli.archives import copy_in, copy_out
 
     if is_out:
-        size, place = await copy_out(client, options, Path(given.target))
-        print(f"{size} bytes copied from {given.source} to {place}", file=context.out)
+        size, destination = await copy_out(client, options, Path(given.target))
+        print(f"{size} bytes copied from {given.source} to {destination}", file=context.out)
     else:
         size = await copy_in(client, given.source, options)
         print(f"{size} bytes copied to {given.target}", file=context.out)

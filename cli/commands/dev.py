@@ -20,7 +20,7 @@ SOCKETS: Final = ("/var/run/docker.sock", "/run/docker.sock")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument(
         "--data",
         metavar="DIR",
@@ -50,8 +50,8 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     environment = dict(context.settings.environment)
     settings = DevSettings(
-        data=_folder(given.data, environment),
-        docker_host=given.docker_host or _engine(environment),
+        data=_data_directory(given.data, environment),
+        docker_host=given.docker_host or _find_docker_host(environment),
         node_name=node_name(platform.node()),
         api_port=given.api_port,
     )
@@ -70,31 +70,35 @@ async def _run(settings: DevSettings, context: Context) -> ExitCode:
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, main.cancel)
     try:
-        async with DevCluster(settings, lambda text: _say(context, text)).up() as children:
-            _say(context, f"the cluster is up at {settings.api}; its data is in {settings.data}")
+        async with DevCluster(settings, lambda text: _print_line(context, text)).up() as children:
+            _print_line(
+                context, f"the cluster is up at {settings.api}; its data is in {settings.data}"
+            )
             # With a context in use, commands go to its cluster.
-            here = f"--host {settings.api} " if context.settings.context else ""
-            _say(context, f"Try `dray {here}up -f compose.yaml` in another terminal.")
-            _say(context, "Ctrl-C stops dray.")
+            host_flag = f"--host {settings.api} " if context.settings.context else ""
+            _print_line(context, f"Try `dray {host_flag}up -f compose.yaml` in another terminal.")
+            _print_line(context, "Ctrl-C stops dray.")
             await children.keep_running()
     except asyncio.CancelledError:
-        _say(context, "stopped; containers keep running, and the next `dray dev` takes them over")
+        _print_line(
+            context, "stopped; containers keep running, and the next `dray dev` takes them over"
+        )
     return ExitCode.CONVERGED
 
 
-def _say(context: Context, text: str) -> None:
+def _print_line(context: Context, text: str) -> None:
     print(text, file=context.out, flush=True)
 
 
-def _folder(given: str | None, environment: dict[str, str]) -> Path:
+def _data_directory(given: str | None, environment: dict[str, str]) -> Path:
     if given:
         return Path(given).expanduser().absolute()
     base = environment.get("XDG_DATA_HOME") or str(Path.home() / ".local/share")
     return Path(base) / "dray" / "dev"
 
 
-def _engine(environment: dict[str, str]) -> str:
-    told = environment.get("DOCKER_HOST", "")
-    if told.startswith("unix://"):
-        return told
+def _find_docker_host(environment: dict[str, str]) -> str:
+    docker_host = environment.get("DOCKER_HOST", "")
+    if docker_host.startswith("unix://"):
+        return docker_host
     return f"unix://{next((path for path in SOCKETS if os.path.exists(path)), SOCKETS[0])}"

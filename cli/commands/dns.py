@@ -14,7 +14,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument("name", help="an absolute name, or one as a container would use it")
     parser.add_argument("--type", default="A", help="A, AAAA, SRV, PTR … (default: A)")
     parser.add_argument("-n", "--node", default="", help="the node to ask (default: any)")
@@ -34,7 +34,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.views import DnsQuery
 
     project = project_if_said(given, context)
-    if not project and (given.service or "." not in given.name):  # it is one of a project's
+    if not project and (given.service or "." not in given.name):  # a name relative to a project
         with contextlib.suppress(NoProject):
             project = project_of(given, context)
     query = DnsQuery(given.name, given.type.upper(), project, given.service)

@@ -22,7 +22,7 @@ ENGINE: Final = "unix:///var/run/docker.sock"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument(
         "--socket",
         type=Path,
@@ -30,7 +30,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="PATH",
         help=f"where to listen (default: {SOCKET})",
     )
-    # Not $DOCKER_HOST: with that, programs are led to the socket that is served here.
+    # Not $DOCKER_HOST: that may point at the socket that this command serves.
     parser.add_argument(
         "--docker-host",
         default=ENGINE,
@@ -40,12 +40,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--read-only", action="store_true", help="refuse every call that would change something"
     )
-    # For the machine's service: sockets that somebody keeps open, and the node daemon's settings.
-    parser.add_argument("--listeners", type=_numbers, default=(), help=argparse.SUPPRESS)
+    # For the node's service: the inherited sockets, and the node daemon's settings file.
+    parser.add_argument("--listeners", type=_parse_descriptors, default=(), help=argparse.SUPPRESS)
     parser.add_argument("--config", type=Path, help=argparse.SUPPRESS)
 
 
-def _numbers(text: str) -> tuple[int, ...]:
+def _parse_descriptors(text: str) -> tuple[int, ...]:
     return tuple(map(int, text.split(",")))
 
 
@@ -59,10 +59,10 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     if given.listeners:
         from dray.settings_apart import SettingsProcess
 
-        # With an etcd of one's own the settings are variables, and there may be no such file.
+        # With an external etcd the settings are environment variables, and the file may not exist.
         words = ("--config", str(given.config)) if given.config and given.config.is_file() else ()
         settings = SettingsProcess("dray.node.settings", "NodeSettings", words)
-        return asyncio.run(_serve_machine(given.listeners, settings, context))
+        return asyncio.run(_serve_node_sockets(given.listeners, settings, context))
     engine = Path(given.docker_host.removeprefix("unix://"))
     if not given.docker_host.startswith("unix://") or not engine.is_absolute():
         raise UsageError(f"--docker-host {given.docker_host} must have the form unix:///PATH")
@@ -85,7 +85,7 @@ async def _serve(
     from dray.clock import SystemClock
     from dray.errors import DrayError
 
-    _end_on_signals()
+    _cancel_on_signals()
     clock = SystemClock()
     cluster = Cluster(context, clock)
     api = DockerApi(cluster, Engine(engine), clock, is_read_only=is_read_only)
@@ -93,7 +93,7 @@ async def _serve(
         try:
             async with cluster.client() as client:
                 await client.get_cluster_info()
-        except DrayError as error:  # the machine's own containers can be served all the same
+        except DrayError as error:  # local containers can still be served
             context.warn(f"the cluster does not answer yet: {error}")
         path = listener.getsockname()
         print(f"serving Docker's API at unix://{path}", file=context.out, flush=True)
@@ -105,7 +105,7 @@ async def _serve(
     return ExitCode.CONVERGED
 
 
-async def _serve_machine(
+async def _serve_node_sockets(
     numbers: Sequence[int], settings: SettingsProcess, context: Context
 ) -> ExitCode:
     """Serve the node's sockets, which outlive this process, until they are idle."""
@@ -116,23 +116,23 @@ async def _serve_machine(
     from dray.cli.docker_api.machine import Machine, MachineApi
     from dray.clock import SystemClock
 
-    _end_on_signals()
+    _cancel_on_signals()
     listeners = inherited(numbers)
     try:
-        found = await asyncio.to_thread(settings.result)
-        machine = await asyncio.to_thread(Machine, context, found)
+        node_settings = await asyncio.to_thread(settings.result)
+        machine = await asyncio.to_thread(Machine, context, node_settings)
         await MachineApi(machine.access, Engine(str(machine.engine)), SystemClock()).serve(
             listeners
         )
     except asyncio.CancelledError:
         return ExitCode.CONVERGED
     finally:
-        for each in listeners:
-            each.close()
+        for listener in listeners:
+            listener.close()
     return ExitCode.CONVERGED
 
 
-def _end_on_signals() -> None:
+def _cancel_on_signals() -> None:
     import asyncio
     import signal
 

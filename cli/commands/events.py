@@ -21,7 +21,7 @@ EVENTS_MAX = 1_000
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     add_project(parser, has_short_file=False, default="all projects")
     parser.add_argument(
         "-f",
@@ -64,7 +64,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     if not 1 <= given.tail <= EVENTS_MAX:
         raise UsageError(f"--tail takes 1 to {EVENTS_MAX}, not {given.tail}")
     named_files = given.files or []
-    given.files = [each for each in named_files if each is not None]
+    given.files = [path for path in named_files if path is not None]
     is_followed = None in named_files  # -f without a file
     if given.service:
         name = named(given.service, given, context, has_slot=False)
@@ -85,7 +85,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     context.show(EventsView(tuple(reversed(reply.events)), SystemClock().unix_s()))
     if not is_followed:
         return ExitCode.CONVERGED
-    last = max((each.sequence for each in reply.events), default=0)
+    last = max((event.sequence for event in reply.events), default=0)
     return asyncio.run(follow(given, context, project, last))
 
 
@@ -98,30 +98,30 @@ async def follow(given: argparse.Namespace, context: Context, project: str, last
     from dray.views import WatchKind
 
     is_plain = context.settings.output_format not in (None, OutputFormat.TABLE)
-    is_known = bool(last)
+    is_caught_up = bool(last)
     async with connected(context) as client:
         async for reply in client.watch([WatchKind.EVENT], project, is_patient=True):
-            found = [change.event for change in reply.changes if change.event]
-            for event in sorted(found, key=lambda each: each.sequence):
+            events = [change.event for change in reply.changes if change.event]
+            for event in sorted(events, key=lambda item: item.sequence):
                 if event.sequence <= last:
                     continue
                 last = event.sequence
-                if not is_known or not _is_wanted(event, given, project):
+                if not is_caught_up or not _matches_filters(event, given, project):
                     continue
                 if is_plain:
-                    (shown,) = EventsView([event], 0.0).plain()
-                    context.out.write(json.dumps(shown) + "\n")
+                    (fields,) = EventsView([event], 0.0).plain()
+                    context.out.write(json.dumps(fields) + "\n")
                 else:
                     by = f" (by {event.by})" if event.by else ""
                     at = time.strftime("%H:%M:%S", time.localtime(event.unix_s))
                     line = f"{at}  {word(event.level):<7}  {event.subject}  {event.message}{by}"
                     print(line, file=context.out)
             context.out.flush()
-            is_known |= reply.is_complete  # what there was before is no news
+            is_caught_up |= reply.is_complete  # skip the initial backlog
     return ExitCode.CONVERGED
 
 
-def _is_wanted(event: Event, given: argparse.Namespace, project: str) -> bool:
+def _matches_filters(event: Event, given: argparse.Namespace, project: str) -> bool:
     """Return whether an event matches the filters; the cluster filters only by project."""
     from dray.model import EventLevel
 

@@ -16,7 +16,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     add_project(parser)
     parser.add_argument("-u", "--user", default="", help="user that runs it")
     parser.add_argument("-w", "--workdir", default="", metavar="DIR", help="working directory")

@@ -15,7 +15,7 @@ LOG_LINES_MAX = 100
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument("service", metavar="[PROJECT/]SERVICE", help="the service")
     parser.add_argument(
         "--lines",

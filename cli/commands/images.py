@@ -12,7 +12,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument("nodes", nargs="*", metavar="NODE", help="only these (default: all nodes)")
     add_format(parser)
 
@@ -24,8 +24,8 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.storage import ImagesView
     from dray.clock import SystemClock
 
-    found = ask(context, lambda client: ask_nodes(client, given.nodes))
-    context.show(ImagesView(found.nodes, SystemClock().unix_s()))
-    for line in found.missing:
+    inventory = ask(context, lambda client: ask_nodes(client, given.nodes))
+    context.show(ImagesView(inventory.nodes, SystemClock().unix_s()))
+    for line in inventory.missing:
         context.warn(f"warning: {line}")
     return ExitCode.CONVERGED

@@ -19,12 +19,12 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
-_ENGINE: Final = "unix:///var/run/docker.sock"
+_DEFAULT_DOCKER_HOST: Final = "unix:///var/run/docker.sock"
 _FOLDER: Final = "swarm"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add what can be moved from."""
+    """Add an action for each supported source; there is only `swarm`."""
     actions: Any = parser.add_subparsers(
         title="actions", metavar="ACTION", dest="action", required=True
     )
@@ -48,9 +48,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     swarm.add_argument(
         "--docker-host",
-        default=_ENGINE,
+        default=_DEFAULT_DOCKER_HOST,
         metavar="SOCKET",
-        help=f"Docker Engine of a manager of the Swarm (default: {_ENGINE})",
+        help=f"Docker Engine of a manager of the Swarm (default: {_DEFAULT_DOCKER_HOST})",
     )
     swarm.add_argument(
         "--timeout",
@@ -97,7 +97,7 @@ def _end_in_order(context: Context) -> None:
             context.warn("stopping: the Swarm first gets back what has not moved")
 
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) is not signal.SIG_IGN:  # as `nohup` has it
+        if signal.getsignal(number) is not signal.SIG_IGN:  # respect `nohup`
             asyncio.get_running_loop().add_signal_handler(number, end)
 
 
@@ -108,14 +108,14 @@ async def _run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.clock import SystemClock
 
     engine = Engine(given.docker_host.removeprefix("unix://"))
-    nodes = await _nodes(context, is_needed=given.apply)
+    nodes = await _fetch_nodes(context, is_needed=given.apply)
     listing, plan = await make_plan(given.folder, context, engine, nodes)
     if given.apply:
         _end_in_order(context)
         steps = chosen_steps(plan, given.stacks)
         moving = apply_plan(listing, plan, steps, context, engine, SystemClock(), given.timeout)
         async with contextlib.aclosing(moving):
-            await _tell(context, moving)
+            await _report_steps(context, moving)
         return ExitCode.CONVERGED
     context.show(SwarmPlanView(plan))
     for machine in plan.machines:
@@ -129,7 +129,7 @@ async def _run(given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-async def _tell(context: Context, moving: AsyncIterator[MovedStep]) -> None:
+async def _report_steps(context: Context, moving: AsyncIterator[MovedStep]) -> None:
     """Report migrated stacks: at once as text, or at the end in structured formats."""
     from dray.cli.views.swarm import SwarmMovedView
 
@@ -146,7 +146,7 @@ async def _tell(context: Context, moving: AsyncIterator[MovedStep]) -> None:
             context.show(SwarmMovedView(tuple(moved)))
 
 
-async def _nodes(context: Context, *, is_needed: bool) -> Sequence[Node]:
+async def _fetch_nodes(context: Context, *, is_needed: bool) -> Sequence[Node]:
     """Return the cluster's nodes; none if a cluster is optional and does not exist yet."""
     from dray.cli.connection import connected
     from dray.errors import DrayError

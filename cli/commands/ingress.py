@@ -69,14 +69,14 @@ def run(given: argparse.Namespace, context: Context) -> int:
 def _enable(given: argparse.Namespace, context: Context) -> int:
     import asyncio
 
-    return asyncio.run(_apply(given, context, _acme(given)))
+    return asyncio.run(_apply(given, context, _parse_acme_settings(given)))
 
 
-def _acme(given: argparse.Namespace) -> Acme:
+def _parse_acme_settings(given: argparse.Namespace) -> Acme:
     """Return the ACME settings from the command line.
 
     Raises:
-        UsageError: Its address or its certificate is none.
+        UsageError: The URL or the CA file is invalid.
     """
     from dray.cli.exit_status import UsageError
     from dray.ingress import ACME_URL, Acme
@@ -91,7 +91,7 @@ def _acme(given: argparse.Namespace) -> Acme:
             raise UsageError(f"cannot read {given.acme_authority}: {error}") from error
         if "BEGIN CERTIFICATE" not in authority:
             raise UsageError(f"{given.acme_authority} holds no certificate in PEM")
-        if "PRIVATE KEY" in authority:  # everybody who may look could read it
+        if "PRIVATE KEY" in authority:  # every viewer could read it
             raise UsageError(
                 f"{given.acme_authority} holds a private key", hint="name a file without it"
             )
@@ -106,7 +106,7 @@ async def _apply(given: argparse.Namespace, context: Context, acme: Acme) -> Exi
 
     async with connected(context) as client:
         if given.nodes:
-            await _choose(client, frozenset(given.nodes))
+            await _label_proxy_nodes(client, frozenset(given.nodes))
         project = proxy_project(
             given.image or IMAGE,
             acme,
@@ -119,7 +119,7 @@ async def _apply(given: argparse.Namespace, context: Context, acme: Acme) -> Exi
         return await finish(client, context, given, project.name, view)
 
 
-async def _choose(client: Client, names: frozenset[str]) -> None:
+async def _label_proxy_nodes(client: Client, names: frozenset[str]) -> None:
     """Label the nodes that are to run a proxy, and no others.
 
     Raises:
@@ -128,7 +128,7 @@ async def _choose(client: Client, names: frozenset[str]) -> None:
     from dray.errors import NotFound
     from dray.ingress import NODE_LABEL
 
-    records = [each.record for each in (await client.list_nodes()).nodes]
+    records = [node.record for node in (await client.list_nodes()).nodes]
     if missing := sorted(names - {record.name for record in records}):
         raise NotFound(f"there is no node {missing[0]}", hint="see `dray node ls`")
     for record in records:
@@ -151,7 +151,7 @@ def _status(_given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _authority(_given: argparse.Namespace, context: Context) -> ExitCode:
+def _print_ca(_given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.errors import NotFound
 
@@ -173,6 +173,6 @@ def _disable(given: argparse.Namespace, context: Context) -> int:
 _ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace, Context], int]]] = {
     "enable": _enable,
     "status": _status,
-    "authority": _authority,
+    "authority": _print_ca,
     "disable": _disable,
 }

@@ -24,12 +24,12 @@ __all__ = ["add_arguments", "run", "save_admin"]
 
 PASSWORD_VARIABLE = "DRAY_SCHEDULER_ETCD_PASSWORD"  # noqa: S105  (a name; the scheduler's own)
 
-# Flags that say something about an etcd of one's own.
-_OF_ETCD = ("etcd_cert", "etcd_key", "etcd_ca", "etcd_user", "restored")
+# Flags that apply only to an external etcd.
+_EXTERNAL_ETCD_FLAGS = ("etcd_cert", "etcd_key", "etcd_ca", "etcd_user", "restored")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument(
         "--etcd",
         metavar="URL[,URL…]",
@@ -79,19 +79,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Create the cluster and print it."""
     if given.etcd is None:
-        return _run_here(given, context)
+        return _bootstrap_host(given, context)
     if given.advertise or given.name:
         raise UsageError("--advertise and --name go with an etcd that dray runs: leave out --etcd")
-    return _run_elsewhere(given, context)
+    return _init_external_etcd(given, context)
 
 
-def _run_here(given: argparse.Namespace, context: Context) -> ExitCode:
+def _bootstrap_host(given: argparse.Namespace, context: Context) -> ExitCode:
     """Bootstrap a cluster on this host, and print how others join."""
     import asyncio
 
     from dray.cli.access.contexts import Contexts, config_folder
 
-    used = {f"--{name.replace('_', '-')}" for name in _OF_ETCD if getattr(given, name)}
+    used = {f"--{name.replace('_', '-')}" for name in _EXTERNAL_ETCD_FLAGS if getattr(given, name)}
     if context.settings.insecure:
         used.add("--insecure")
     if used:
@@ -137,7 +137,7 @@ def save_admin(contexts: Contexts, made: Made, name: str) -> None:
     )
 
 
-def _run_elsewhere(given: argparse.Namespace, context: Context) -> ExitCode:
+def _init_external_etcd(given: argparse.Namespace, context: Context) -> ExitCode:
     """Create a cluster in an external etcd."""
     from dray.cli.views.installation import ClusterMadeView
 

@@ -24,7 +24,7 @@ DOCKER_HOST: Final = "unix:///var/run/docker.sock"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument("address", metavar="HOST[:PORT]", help="any manager of the cluster")
     parser.add_argument(
         "--token",
@@ -111,7 +111,7 @@ def prepared(
 ) -> tuple[Setup, Place]:
     """Return the host's setup, and the host options from the command line.
 
-    What they do not say stays as it is, if the machine is or was in a cluster.
+    Options that are not given keep their values, if the host is or was in a cluster.
     """
     import platform
 

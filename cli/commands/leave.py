@@ -17,7 +17,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument(
         "--force",
         action="store_true",
@@ -65,7 +65,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
         print("this machine is not in a cluster", file=context.out)
         return ExitCode.CONVERGED
     original = asyncio.run(find_original(layout))
-    machine = _Machine(context, layout, cleanup, former, given, is_copy=bool(original))
+    machine = _LeavingNode(context, layout, cleanup, former, given, is_copy=bool(original))
     is_unreachable = not original and not asyncio.run(machine.look()) and former.node_id
     if original:
         context.warn(
@@ -88,8 +88,8 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
         )
         if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
             return ExitCode.REFUSED
-    done = asyncio.run(machine.leave())
-    _report(context, former, done)
+    result = asyncio.run(machine.leave())
+    _report(context, former, result)
     if is_unreachable:
         context.warn(
             f"the cluster still lists this machine; run elsewhere: dray node rm {former.name}"
@@ -97,7 +97,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-class _Machine:
+class _LeavingNode:
     """The local node, with the steps that remove it from its cluster."""
 
     def __init__(
@@ -119,7 +119,7 @@ class _Machine:
         self._former = former
         self._given = given
         self._is_copy = is_copy  # then the node and the etcd member are the original's
-        managers = [each.host for each in former.schedulers]
+        managers = [scheduler.host for scheduler in former.schedulers]
         self._store = None if is_copy else own_server(layout, managers)
         self._kept = kept_folder(layout) if given.keep_data else None
 
@@ -127,7 +127,7 @@ class _Machine:
         """Return whether the cluster lets this node drain itself.
 
         Raises:
-            FailedPrecondition: The machine had better stay.
+            FailedPrecondition: Tasks or the cluster cannot do without this node.
         """
         from dray.cli.machine.leaving import check
         from dray.cli.machine.registry import access
@@ -142,11 +142,11 @@ class _Machine:
         from dray.cli.machine.leaving import Wishes, leave
         from dray.cli.machine.registry import access
 
-        wishes = Wishes(self._given.force, self._given.timeout)
+        options = Wishes(self._given.force, self._given.timeout)
         if self._is_copy:
-            return await leave(self._parts(None), wishes)
+            return await leave(self._parts(None), options)
         async with access(self._context, self._former) as registry:
-            return await leave(self._parts(registry), wishes)
+            return await leave(self._parts(registry), options)
 
     def _parts(self, registry: Registry | None) -> Parts:
         from functools import partial
@@ -168,18 +168,18 @@ class _Machine:
         )
 
 
-def _report(context: Context, former: Any, done: CleanedUp) -> None:
+def _report(context: Context, former: Any, result: CleanedUp) -> None:
     """Print what was removed and what remains."""
     from dray.cli.views.text import counted
 
-    gone = [counted(done.containers, "container")]
-    if done.volumes_removed:
-        gone.append(counted(done.volumes_removed, "volume"))
-    print(f"this machine has left its cluster: {' and '.join(gone)} removed", file=context.out)
-    if done.volumes:
+    removed = [counted(result.containers, "container")]
+    if result.volumes_removed:
+        removed.append(counted(result.volumes_removed, "volume"))
+    print(f"this machine has left its cluster: {' and '.join(removed)} removed", file=context.out)
+    if result.volumes:
         label = f"label=dray.cluster-id={former.cluster_id}"
         print(
-            f"{counted(len(done.volumes), 'volume')} with data left here; to remove them: "
+            f"{counted(len(result.volumes), 'volume')} with data left here; to remove them: "
             f"docker volume rm $(docker volume ls -q --filter {label})",
             file=context.out,
         )

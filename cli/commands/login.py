@@ -20,7 +20,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument("address", metavar="HOST[:PORT]", help="any scheduler of the cluster")
     parser.add_argument(
         "--token",
@@ -60,7 +60,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     reply = admitted.reply
     saved = save_access(
         contexts,
-        [address, *(parse_host_port(each, API_PORT) for each in reply.schedulers)],
+        [address, *(parse_host_port(scheduler, API_PORT) for scheduler in reply.schedulers)],
         admitted.tls,
         user=reply.name,
         known=user,
@@ -69,19 +69,19 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     )
     if admitted.clock_problem:
         context.warn(f"warning: {admitted.clock_problem}")
-    print(f"logged in as {reply.name}{_may(user)}", file=context.out)
+    print(f"logged in as {reply.name}{_permissions_suffix(user)}", file=context.out)
     print(f"commands now use this cluster, as the context {saved.name}", file=context.out)
-    print(f"try: {_next(user)}", file=context.out)
+    print(f"try: {_suggest_next_command(user)}", file=context.out)
     return ExitCode.CONVERGED
 
 
-def _may(user: User | None) -> str:
+def _permissions_suffix(user: User | None) -> str:
     from dray.cli.views.access import rights
 
     return f"; you may {rights(user)}" if user else ""
 
 
-def _next(user: User | None) -> str:
+def _suggest_next_command(user: User | None) -> str:
     """Return the command to suggest after a login."""
     from dray.views import Role
 

@@ -22,7 +22,7 @@ TAIL_DEFAULT = "100"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument(
         "services",
         nargs="*",
@@ -80,7 +80,7 @@ async def _show(given: argparse.Namespace, context: Context) -> ExitCode:
     printer = LinePrinter(
         has_prefix=not given.no_log_prefix, has_time=given.timestamps, is_color=is_color
     )
-    async for lines in _lines(_query(given, context), context):
+    async for lines in _stream_lines(_build_query(given, context), context):
         context.out.writelines(printer.text(line) for line in lines)
         context.out.flush()
     return ExitCode.CONVERGED
@@ -97,11 +97,13 @@ async def _show_access(given: argparse.Namespace, context: Context) -> ExitCode:
 
     async with connected(context) as client:
         routes = (await client.get_ingress()).routes
-    hosts = {text for text in given.services if any(text in each.route.hosts for each in routes)}
+    hosts = {
+        text for text in given.services if any(text in status.route.hosts for status in routes)
+    }
     given.services = [text for text in given.services if text not in hosts]
     if hosts and not given.services:
         given.project_name = PROXY.project  # no service is asked for
-    query = _query(given, context)
+    query = _build_query(given, context)
 
     def is_wanted(status: RouteStatus) -> bool:
         service = status.service
@@ -110,10 +112,12 @@ async def _show_access(given: argparse.Namespace, context: Context) -> ExitCode:
         return is_host or (service.project == query.project and is_named)
 
     printer = AccessPrinter(routes, is_wanted)
-    asked = replace(query, project=PROXY.project, services=(), slots=())
+    proxy_query = replace(query, project=PROXY.project, services=(), slots=())
     last: deque[str] = deque(maxlen=query.tail)
-    asked = asked if query.follow or query.tail is None else replace(asked, tail=TAIL_MAX)
-    async for lines in _lines(asked, context):
+    proxy_query = (
+        proxy_query if query.follow or query.tail is None else replace(proxy_query, tail=TAIL_MAX)
+    )
+    async for lines in _stream_lines(proxy_query, context):
         texts = filter(None, map(printer.text, lines))
         if query.follow:
             context.out.writelines(texts)
@@ -126,7 +130,7 @@ async def _show_access(given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-async def _lines(query: LogQuery, context: Context) -> AsyncIterator[tuple[LogLine, ...]]:
+async def _stream_lines(query: LogQuery, context: Context) -> AsyncIterator[tuple[LogLine, ...]]:
     """Yield log lines as they arrive, and print the stream's notices."""
     import asyncio
 
@@ -153,7 +157,7 @@ async def _lines(query: LogQuery, context: Context) -> AsyncIterator[tuple[LogLi
             context.warn(notice.message)
 
 
-def _query(given: argparse.Namespace, context: Context) -> LogQuery:
+def _build_query(given: argparse.Namespace, context: Context) -> LogQuery:
     from dray.cli.command_line.targets import named, project_of
     from dray.cli.exit_status import UsageError
     from dray.views import LogQuery

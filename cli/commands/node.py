@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
-_DAEMON: Final = {
+_DAEMON_ACTIONS: Final = {
     "run": "run the node daemon; see `dray node run --help`",
     "config": "print the daemon's effective settings",
     "doctor": "check this node's network and access, and suggest fixes",
@@ -68,14 +68,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     actions.add_parser(
         "rotate-key", help="rotate the gossip key without interruption; see `members`"
     )
-    for name, text in _DAEMON.items():
+    for name, text in _DAEMON_ACTIONS.items():
         # Everything after these words is the daemon's own to read.
         actions.add_parser(name, help=text, add_help=False).takes_rest = True
 
 
 def run(given: argparse.Namespace, context: Context) -> int:
     """Run the chosen action."""
-    if given.action in _DAEMON:
+    if given.action in _DAEMON_ACTIONS:
         from dray.cli.daemons import run_daemon
 
         return run_daemon("node", given.action, given.settings)
@@ -106,7 +106,7 @@ def _members(given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _available(name: str) -> Callable[[argparse.Namespace, Context], ExitCode]:
+def _availability_action(name: str) -> Callable[[argparse.Namespace, Context], ExitCode]:
     """Return the action that sets the availability of nodes."""
 
     def act(given: argparse.Namespace, context: Context) -> ExitCode:
@@ -173,14 +173,14 @@ def _orphans(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.lists import OrphansView
 
     async def find(client: Client) -> Any:
-        names = given.nodes or [each.record.name for each in (await client.list_nodes()).nodes]
+        names = given.nodes or [node.record.name for node in (await client.list_nodes()).nodes]
         if given.remove:
             return [(name, (await client.remove_orphans(name)).orphans) for name in names]
         return [(name, (await client.get_node(name)).orphans) for name in names]
 
-    found = ask(context, find)
-    context.show(OrphansView(found))
-    count = sum(len(orphans) for _, orphans in found)
+    orphans_by_node = ask(context, find)
+    context.show(OrphansView(orphans_by_node))
+    count = sum(len(orphans) for _, orphans in orphans_by_node)
     if given.remove:
         context.warn(f"{count} containers are being removed")
     elif count:
@@ -201,9 +201,9 @@ def _rotate_key(_given: argparse.Namespace, context: Context) -> ExitCode:
 _ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
     "ls": _list,
     "members": _members,
-    "drain": _available("DRAIN"),
-    "pause": _available("PAUSE"),
-    "activate": _available("ACTIVE"),
+    "drain": _availability_action("DRAIN"),
+    "pause": _availability_action("PAUSE"),
+    "activate": _availability_action("ACTIVE"),
     "label": _label,
     "rm": _remove,
     "orphans": _orphans,

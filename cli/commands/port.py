@@ -16,7 +16,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument("service", metavar="[PROJECT/]SERVICE", help="the service")
     parser.add_argument(
         "port",
@@ -41,23 +41,23 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     name = named(given.service, given, context, has_slot=False)
     reply = ask(context, lambda client: client.get_service(name.project, name.service))
     ports = reply.service.record.spec.ports if reply.service else ()
-    found = [
+    matching = [
         port
         for port in ports
         if (not number or port.target == int(number))
         and (not protocol or port.protocol.name.lower() == protocol)
     ]
-    for port in found:
-        behind = f"{port.target}/{port.protocol.name.lower()} -> "
-        print(f"{'' if number else behind}{_address(port)}", file=context.out)
-    if found:
+    for port in matching:
+        prefix = f"{port.target}/{port.protocol.name.lower()} -> "
+        print(f"{'' if number else prefix}{_format_address(port)}", file=context.out)
+    if matching:
         return ExitCode.CONVERGED
     text = f"port {number}/{protocol} of {name.service} is not published"
     context.warn(text if number else f"{name.service} publishes no ports")
     return ExitCode.REFUSED
 
 
-def _address(port: PublishedPort) -> str:
+def _format_address(port: PublishedPort) -> str:
     """Return where a port listens, as Docker writes it; the node chooses what is unspecified."""
     host = port.host_ip or "0.0.0.0"  # noqa: S104 - told, not bound
     number = f"{port.published or 'any'}{f'-{port.published_end}' if port.published_end else ''}"

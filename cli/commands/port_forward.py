@@ -21,7 +21,7 @@ __all__ = ["Ports", "add_arguments", "ports", "run"]
 
 PORT_MAX: Final = 65_535
 PIECE_BYTES: Final = 65_536
-CONNECTIONS_MAX: Final = 32  # half of what a node carries, also of logs and commands; more wait
+CONNECTIONS_MAX: Final = 32  # half of a node's stream limit, shared with logs and exec
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ def ports(text: str) -> Ports:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     add_project(parser)
     parser.add_argument(
         "--address",
@@ -84,19 +84,19 @@ async def _run(given: argparse.Namespace, context: Context, target: TaskTarget) 
 
     from dray.cli.connection import connected
 
-    is_over = asyncio.Event()
+    stopping = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, is_over.set)
-    async with connected(context) as client, contextlib.AsyncExitStack() as opened:
-        await client.get_service(target.project, target.service)  # a wrong name is told at once
-        group = await opened.enter_async_context(_Connections(client, context, target))
-        for each in given.ports:
-            server = await group.listen(given.address, each)
-            opened.callback(server.close)
+        asyncio.get_running_loop().add_signal_handler(number, stopping.set)
+    async with connected(context) as client, contextlib.AsyncExitStack() as stack:
+        await client.get_service(target.project, target.service)  # fail early on a wrong name
+        group = await stack.enter_async_context(_Connections(client, context, target))
+        for pair in given.ports:
+            server = await group.listen(given.address, pair)
+            stack.callback(server.close)
             host, port = server.sockets[0].getsockname()[:2]
             where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-            print(f"{where} -> {given.target} port {each.there}", file=context.out, flush=True)
-        await is_over.wait()
+            print(f"{where} -> {given.target} port {pair.there}", file=context.out, flush=True)
+        await stopping.wait()
     return ExitCode.CONVERGED
 
 
@@ -109,7 +109,7 @@ class _Connections:
         self._client = client
         self._context = context
         self._target = target
-        self._turns = asyncio.Semaphore(CONNECTIONS_MAX)
+        self._semaphore = asyncio.Semaphore(CONNECTIONS_MAX)
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def __aenter__(self) -> _Connections:
@@ -134,7 +134,7 @@ class _Connections:
         from dray.errors import FailedPrecondition
 
         def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            task = asyncio.create_task(self._carry(wanted.there, reader, writer))
+            task = asyncio.create_task(self._forward(wanted.there, reader, writer))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
@@ -146,7 +146,7 @@ class _Connections:
                 hint=f"choose another one: 18080:{wanted.there}, or any free one: :{wanted.there}",
             ) from error
 
-    async def _carry(
+    async def _forward(
         self, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         """Forward one connection until it closes."""
@@ -156,23 +156,25 @@ class _Connections:
         from dray.views import PortTarget
 
         try:
-            async with self._turns:
-                received = self._client.forward_port(PortTarget(self._target, port), _read(reader))
+            async with self._semaphore:
+                received = self._client.forward_port(
+                    PortTarget(self._target, port), _read_chunks(reader)
+                )
                 async with contextlib.aclosing(received):
                     async for piece in received:
                         writer.write(piece)
                         await writer.drain()
         except ConnectionError:
-            pass  # the program here has had enough
+            pass  # the local client has disconnected
         except DrayError as error:
             self._context.warn(str(error))
         finally:
             writer.close()
 
 
-async def _read(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
+async def _read_chunks(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
     import contextlib
 
-    with contextlib.suppress(ConnectionError):  # a reset is an end, too, of which the node is told
+    with contextlib.suppress(ConnectionError):  # report a reset to the node as end of input
         while piece := await reader.read(PIECE_BYTES):
             yield piece

@@ -19,7 +19,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument(
         "services", nargs="*", metavar="[PROJECT/]SERVICE", help="only these services"
     )
@@ -64,7 +64,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
             hint = f"{error.hint}; a whole project: -p {services[0]}"
             raise UsageError(error.message, hint=hint) from error
     else:
-        # Its ids go to commands that end containers: as for Compose, those of one project only.
+        # The ids are piped to commands that stop containers, so list one project, as Compose does.
         project = (project_of if given.quiet else project_if_said)(given, context)
     reply = ask(
         context,
@@ -80,7 +80,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
         context.warn("there is no leader, so the state of tasks is unknown")
     if given.quiet:
         ids = container_ids(reply.tasks, with_ended=given.all)
-        context.out.writelines(f"{each}\n" for each in ids)
+        context.out.writelines(f"{container_id}\n" for container_id in ids)
         return ExitCode.CONVERGED
     context.show(TasksView(reply.tasks, SystemClock().unix_s()))
     return ExitCode.CONVERGED

@@ -19,7 +19,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument(
         "manager",
         nargs="?",
@@ -68,17 +68,17 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
         layout,
         services_of_this_machine(layout),
         context.warn,
-        lambda others: given.yes or _confirms(others, context),
+        lambda others: given.yes or _confirm_alone(others, context),
     )
-    done = asyncio.run(readdressing.run(host, given.advertise, is_alone=given.alone))
-    _follow(done, context)
-    print(f"{done.name} is in the cluster at {done.address}", file=context.out)
-    if done.schedulers == (HostPort(done.address, API_PORT),):  # the only manager that answers
-        print(f"run on every other machine: dray readdress {done.address}", file=context.out)
+    result = asyncio.run(readdressing.run(host, given.advertise, is_alone=given.alone))
+    _update_contexts(result, context)
+    print(f"{result.name} is in the cluster at {result.address}", file=context.out)
+    if result.schedulers == (HostPort(result.address, API_PORT),):  # the only manager that answers
+        print(f"run on every other machine: dray readdress {result.address}", file=context.out)
     return ExitCode.CONVERGED
 
 
-def _confirms(others: str, context: Context) -> bool:
+def _confirm_alone(others: str, context: Context) -> bool:
     """Ask for confirmation: this node cannot know what the other managers have done."""
     import sys
 
@@ -94,7 +94,7 @@ def _confirms(others: str, context: Context) -> bool:
     return sys.stdin.readline().strip().lower() in {"y", "yes"}
 
 
-def _follow(done: Readdressed, context: Context) -> None:
+def _update_contexts(done: Readdressed, context: Context) -> None:
     """Update the calling user's contexts to the cluster's new address."""
     from dataclasses import replace
 

@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 __all__ = ["add_arguments", "run"]
 
 MOVES_MAX: Final = 10_000
-_BETWEEN: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)-([01]?\d|2[0-3]):([0-5]\d)", re.ASCII)
+_TIME_WINDOW: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)-([01]?\d|2[0-3]):([0-5]\d)", re.ASCII)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     acting = parser.add_mutually_exclusive_group()
     acting.add_argument("--plan", action="store_true", help="only show the moves: the default")
     acting.add_argument("--apply", action="store_true", help="make the moves, a few at a time")
@@ -68,7 +68,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     if given.stop:
         return _stop(context)
     if given.automatic:
-        return _set(context, _settings(given, goal))
+        return _set_automatic(context, _settings(given, goal))
     return _show(given, context, goal)
 
 
@@ -111,7 +111,7 @@ def _stop(context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _set(context: Context, settings: RebalanceSettings) -> ExitCode:
+def _set_automatic(context: Context, settings: RebalanceSettings) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.text import word
 
@@ -128,10 +128,10 @@ def _settings(given: argparse.Namespace, goal: RebalanceGoal) -> RebalanceSettin
     mode = RebalanceMode[given.automatic.upper()]
     if not given.between:
         return RebalanceSettings(mode, goal)
-    found = _BETWEEN.fullmatch(given.between)
-    hours = [] if found is None else [int(each) for each in found.groups()]
-    if not hours or hours[:2] == hours[2:]:
+    matched = _TIME_WINDOW.fullmatch(given.between)
+    numbers = [] if matched is None else [int(number) for number in matched.groups()]
+    if not numbers or numbers[:2] == numbers[2:]:
         raise UsageError(
             f"{given.between[:40]!r} is not a time of day", hint="write it as 02:00-05:00"
         )
-    return RebalanceSettings(mode, goal, hours[0] * 60 + hours[1], hours[2] * 60 + hours[3])
+    return RebalanceSettings(mode, goal, numbers[0] * 60 + numbers[1], numbers[2] * 60 + numbers[3])

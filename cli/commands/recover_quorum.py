@@ -15,7 +15,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
 
 
@@ -48,14 +48,14 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     layout = Layout()
     steps = Readdressing(layout, services_of_this_machine(layout), context.warn, confirm)
-    done = asyncio.run(steps.recover_quorum())
+    result = asyncio.run(steps.recover_quorum())
     if not lost:
         print("the cluster has quorum: there is nothing to recover", file=context.out)
         return ExitCode.CONVERGED
     print(
-        f"{done.name} is the only manager now; the cluster continues without {lost[0]}\n"
+        f"{result.name} is the only manager now; the cluster continues without {lost[0]}\n"
         "for each that is gone for good: dray node rm --force NAME\n"
-        f"on each that comes back: dray readdress {done.address}\n"
+        f"on each that comes back: dray readdress {result.address}\n"
         "to add managers: dray token --manager",
         file=context.out,
     )

@@ -19,7 +19,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument("file", metavar="FILE", help="the backup")
     parser.add_argument(
         "--address",
@@ -66,7 +66,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     if not has_key:
         secret = passphrase(given.passphrase_file, is_new=False)
     elif given.key_file is None and not layout.secrets_key.exists():
-        secret = {}  # which key it needs is told with the others that do not fit
+        secret = {}  # decryption then fails and names the key that it needs
     else:
         secret = read_key_file(Path(given.key_file or layout.secrets_key))
     restored = restore(

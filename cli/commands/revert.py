@@ -15,7 +15,7 @@ _SECRETS_SHOWN_MAX = 10
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument(
         "service",
         nargs="?",

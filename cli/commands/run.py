@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
-_HOLDS: Final = ("sleep", "86400")  # what a container does while a command with a terminal is in it
-_ENDED: Final = 128 + 15  # by SIGTERM, as shells count it
+_KEEPALIVE_COMMAND: Final = ("sleep", "86400")  # keeps the container alive for an interactive exec
+_SIGTERM_STATUS: Final = 128 + 15  # as shells report it
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
-    # Another root folder, for tests.
+    """Add the command's arguments."""
+    # Another root directory, for tests.
     parser.add_argument("--root", type=Path, default=Path("/"), help=argparse.SUPPRESS)
     add_project(parser)
     parser.add_argument(
@@ -80,7 +80,7 @@ def run(given: argparse.Namespace, context: Context) -> int:
     try:
         return asyncio.run(_run_service(given, context))
     except asyncio.CancelledError:
-        return _ENDED
+        return _SIGTERM_STATUS
 
 
 async def _run_service(given: argparse.Namespace, context: Context) -> int:
@@ -94,35 +94,37 @@ async def _run_service(given: argparse.Namespace, context: Context) -> int:
     main = asyncio.current_task()
     assert main is not None
     for number in (signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) is not signal.SIG_IGN:  # as below `nohup`
+        if signal.getsignal(number) is not signal.SIG_IGN:  # respect `nohup`
             asyncio.get_running_loop().add_signal_handler(number, main.cancel)
     name = named(given.target, given, context, has_slot=False)
     is_inside = given.interactive or given.tty
     async with connected(context) as client:
-        options = _options(given, context, is_inside=is_inside)
-        making = asyncio.create_task(client.run_service(name.project, name.service, options))
+        options = _build_run_options(given, context, is_inside=is_inside)
+        creating = asyncio.create_task(client.run_service(name.project, name.service, options))
         try:
-            made = await asyncio.shield(making)
+            created = await asyncio.shield(creating)
             if given.detach:
-                print(made.run, file=context.out)
+                print(created.run, file=context.out)
                 return ExitCode.CONVERGED
-            followed = FollowedRun(client, context, name.project, made.run)
+            followed = FollowedRun(client, context, name.project, created.run)
             if is_inside and await followed.until_running():
-                return await _run_inside(client, name.project, made.run, given)
+                return await _run_interactive(client, name.project, created.run, given)
             await followed.until_over()
         except asyncio.CancelledError:
-            made = await making  # it would go on, and nobody would know its name
-            context.warn(f"stopping {made.run}")
+            created = await creating  # or the run would continue with nobody knowing its name
+            context.warn(f"stopping {created.run}")
             with contextlib.suppress(DrayError):  # it is over
-                await client.stop_run(name.project, made.run)
+                await client.stop_run(name.project, created.run)
             raise
         if followed.is_silent and given.command and sys.stdin.isatty():
             context.warn("it wrote no output; -it connects this terminal")
-        return await followed.exit_code(name.service, made.number)
+        return await followed.exit_code(name.service, created.number)
 
 
-async def _run_inside(client: Client, project: str, name: str, given: argparse.Namespace) -> int:
-    """Run the command with this program's input in a container that waits for it."""
+async def _run_interactive(
+    client: Client, project: str, name: str, given: argparse.Namespace
+) -> int:
+    """Exec the command, attached to this terminal, in a container that is kept alive for it."""
     from dray.cli.screen.terminal import attached, terminal_size
     from dray.views import ExecStart, TaskTarget
 
@@ -141,22 +143,24 @@ async def _run_inside(client: Client, project: str, name: str, given: argparse.N
             await client.stop_run(project, name)
 
 
-def _options(given: argparse.Namespace, context: Context, *, is_inside: bool) -> RunOptions:
+def _build_run_options(
+    given: argparse.Namespace, context: Context, *, is_inside: bool
+) -> RunOptions:
     from dray.views import RunOptions
 
-    known = dict(context.settings.environment)
+    environment = dict(context.settings.environment)
     command, entrypoint = tuple(given.command), tuple(_entrypoint(given))
     if is_inside and not (command or entrypoint):
         raise UsageError("-i and -t need a command", hint="dray run -it SERVICE sh")
     if is_inside:
-        command, entrypoint = ((), _HOLDS) if entrypoint else (_HOLDS, ())
+        command, entrypoint = ((), _KEEPALIVE_COMMAND) if entrypoint else (_KEEPALIVE_COMMAND, ())
     return RunOptions(
         command,
         entrypoint,
         tuple(
-            each if "=" in each else f"{each}={known[each]}"
-            for each in given.env
-            if "=" in each or each in known
+            variable if "=" in variable else f"{variable}={environment[variable]}"
+            for variable in given.env
+            if "=" in variable or variable in environment
         ),
         given.user,
         given.workdir,

@@ -16,7 +16,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add nothing: the machine's settings say it all."""
+    """Add no arguments: the host's settings have everything that is needed."""
 
 
 def run(_given: argparse.Namespace, context: Context) -> ExitCode:
@@ -46,21 +46,21 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
         place = Place(former.name, former.address, former.docker_host)
         made = await setup.secure(former, place)
         await asyncio.to_thread(save_admin, contexts, made, place.name)
-        away = await setup.wait_followed(made)
-        return made.address, *await setup.tokens(made), away
+        missing = await setup.wait_followed(made)
+        return made.address, *await setup.tokens(made), missing
 
-    address, worker, manager, away = asyncio.run(secure())
+    address, worker, manager, missing = asyncio.run(secure())
     lines = [
         "all connections use certificates now, and secrets are encrypted in etcd",
         f"you are {ADMIN} here; to add others: dray user add NAME --role admin",
         "the old etcd is no longer used: stop it on all machines, and remove its data",
     ]
-    if away:
+    if missing:
         lines += [
-            f"still missing: {', '.join(away)}. Run on each of them, within a day:",
+            f"still missing: {', '.join(missing)}. Run on each of them, within a day:",
             f"  dray join {address} --token {worker}",
             "or, if it had a scheduler:",
             f"  dray join {address} --manager --token {manager}",
         ]
     print("\n".join(lines), file=context.out)
-    return ExitCode.TIMED_OUT if away else ExitCode.CONVERGED
+    return ExitCode.TIMED_OUT if missing else ExitCode.CONVERGED

@@ -14,16 +14,18 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
-_RECOVER: Final = "if they are lost for good, run `dray recover-quorum` on one manager that is left"
-_NO_SCHEDULER: Final = f"if most managers are down, start them; {_RECOVER}"
-_NO_QUORUM: Final = (
+_RECOVER_HINT: Final = (
+    "if they are lost for good, run `dray recover-quorum` on one manager that is left"
+)
+_NO_SCHEDULER_HINT: Final = f"if most managers are down, start them; {_RECOVER_HINT}"
+_NO_QUORUM_MESSAGE: Final = (
     "etcd has no quorum, so nothing can change; containers keep running. Start the servers that "
     "are down"
 )
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     add_format(parser)
 
 
@@ -41,14 +43,14 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
         reply = ask(context, lambda client: client.get_status())
     except (Unavailable, DeadlineExceeded) as error:
         if context.settings.context is not None:  # a scheduler does not start without quorum
-            error.hint = "; ".join(filter(None, (error.hint, _NO_SCHEDULER)))
+            error.hint = "; ".join(filter(None, (error.hint, _NO_SCHEDULER_HINT)))
         raise
     if is_lost := _has_lost_quorum(reply):  # nobody can record that the leader's lease expired
         reply = replace(reply, leader=None)
     context.show(StatusView(reply, SystemClock().unix_s()))
     if is_lost:
         is_managed = all(server.endpoint.endswith(f":{STORE_PORT}") for server in reply.etcd)
-        context.warn(_NO_QUORUM + (f"; {_RECOVER}" if is_managed else ""))
+        context.warn(_NO_QUORUM_MESSAGE + (f"; {_RECOVER_HINT}" if is_managed else ""))
     return ExitCode.CONVERGED if reply.leader is not None else ExitCode.REFUSED
 
 

@@ -22,9 +22,11 @@ __all__ = ["add_arguments", "run", "show_command"]
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments; without an action a token is made."""
-    _add_making(parser)
+    _add_create_options(parser)
     actions: Any = parser.add_subparsers(title="actions", metavar="ACTION", dest="action")
-    _add_making(actions.add_parser("create", help="create a token; the same as `dray token` alone"))
+    _add_create_options(
+        actions.add_parser("create", help="create a token; the same as `dray token` alone")
+    )
     add_format(actions.add_parser("ls", help="list the tokens that are still valid"))
     remove = actions.add_parser(
         "rm", help="revoke tokens; nodes and users that have used them are not affected"
@@ -32,7 +34,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     remove.add_argument("tokens", nargs="+", metavar="ID", help="id, as shown by `dray token ls`")
 
 
-def _add_making(parser: argparse.ArgumentParser) -> None:
+def _add_create_options(parser: argparse.ArgumentParser) -> None:
     """Add the options of a new token, without defaults: a subparser's would override values."""
     kinds = parser.add_mutually_exclusive_group()
     kinds.add_argument(
@@ -100,8 +102,8 @@ def show_command(made: Made, context: Context) -> None:
 
     token = made.token
     left = {None: "", 1: ", once"}.get(token.uses_left, f", {token.uses_left} times")
-    lasts = age(token.created_unix_s, token.expires_unix_s)
-    print(f"run on the other machine, within {lasts}{left}:", file=context.err)
+    validity = age(token.created_unix_s, token.expires_unix_s)
+    print(f"run on the other machine, within {validity}{left}:", file=context.err)
     print(f"  {made.command}", file=context.err)
 
 

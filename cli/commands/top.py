@@ -15,11 +15,11 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
-LINES: Final = 1_000  # that are printed at most
+LINES: Final = 1_000
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     add_project(parser, default="all projects")
     parser.add_argument("--once", action="store_true", help="print it once and exit")
 

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 __all__ = ["INSTALL", "add_arguments", "is_installed", "is_terminal", "run", "show"]
 
 INSTALL: Final = f"`{sys.executable} -m pip install 'textual>=8'`"
-LEAVES_S: Final = 0.001  # until requests have left, before the event loop is kept busy
-TOLD_S: Final = 0.5  # for the cluster to tell all of itself
+LEAVES_S: Final = 0.001  # lets requests go out before imports block the event loop
+TOLD_S: Final = 0.5  # for the cluster's initial state
 DRAW_S: Final = 0.05
 PAGES: Final = (
     *("projects", "services", "tasks", "nodes", "events", "jobs", "use"),
@@ -32,7 +32,7 @@ PAGES: Final = (
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument(
         "page",
         nargs="?",
@@ -67,7 +67,7 @@ def is_installed() -> bool:
 
 def is_terminal() -> bool:
     """Return whether the command is attached to a terminal."""
-    # Keys come from the first, and Textual draws on the last.
+    # Keys come from stdin, and Textual draws on stderr.
     return sys.stdin.isatty() and sys.stdout.isatty() and sys.stderr.isatty()
 
 
@@ -92,19 +92,19 @@ async def show(context: Context, project: str, kind: Kind) -> ExitCode:
         answer = asyncio.create_task(client.get_cluster_info(), name="first answer")
         try:
             await asyncio.sleep(LEAVES_S)
-            from dray.cli.ui.core.session import Session  # takes as long as the cluster's answer
+            from dray.cli.ui.core.session import Session  # overlaps the cluster's response
             from dray.cli.ui.opening import Opening
 
             session = Session(project, kind, cluster)
             with Opening(session, is_color=settings.is_color) as opening:
-                await _load(opening, known, answer)
+                await _show_while_importing(opening, known, answer)
                 from dray.cli.ui.app import ClusterApp
 
                 await ClusterApp(
                     session,
                     client,
                     news=following,
-                    access=_access(settings),
+                    access=_connection_flags(settings),
                     begins=opening.hand_over,
                     is_color=settings.is_color,
                 ).run_async()
@@ -117,7 +117,7 @@ async def show(context: Context, project: str, kind: Kind) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-async def _load(
+async def _show_while_importing(
     opening: Opening, known: asyncio.Event, answer: asyncio.Task[GetClusterInfoResponse]
 ) -> None:
     """Show the cluster's state while the slower import of Textual is running.
@@ -136,11 +136,11 @@ async def _load(
         done, waiting = await asyncio.wait(
             waiting, timeout=DRAW_S, return_when=asyncio.FIRST_COMPLETED
         )
-        for each in done:
-            each.result()
+        for task in done:
+            task.result()
 
 
-def _access(settings: CliSettings) -> tuple[str, ...]:
+def _connection_flags(settings: CliSettings) -> tuple[str, ...]:
     """Return the flags by which another command talks to the same cluster."""
     if settings.context is not None:
         return ("--context", settings.context.name)

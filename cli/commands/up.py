@@ -22,7 +22,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument(
         "services", nargs="*", metavar="SERVICE", help="only these services and their dependencies"
     )
@@ -101,7 +101,7 @@ def run(given: argparse.Namespace, context: Context) -> int:
     status = 0 if getattr(given, "no_up", False) else _deploy(given, context)
     if status not in (ExitCode.CONVERGED, ExitCode.TIMED_OUT):
         return status
-    project, rules = _watched(given, context)
+    project, rules = _load_watch_rules(given, context)
     return watch(given, context, project, rules, _deploy)
 
 
@@ -119,8 +119,8 @@ def _check_pull(given: argparse.Namespace) -> None:
     given.pull = pull
 
 
-def _watched(given: argparse.Namespace, context: Context) -> tuple[str, tuple[Rule, ...]]:
-    """Return the project, and what is to be watched of it."""
+def _load_watch_rules(given: argparse.Namespace, context: Context) -> tuple[str, tuple[Rule, ...]]:
+    """Return the project's name and its watch rules."""
     from pathlib import Path
 
     from dray.cli.compose.files import load_request
@@ -172,7 +172,7 @@ def _deploy(given: argparse.Namespace, context: Context) -> int:
     if loaded.refusals:
         return _refuse(context, loaded.refusals)
     in_file = frozenset(service.name for service in loaded.project.services)
-    loaded = _chosen(given, loaded)
+    loaded = _select_services(given, loaded)
     images: dict[str, str] = {}
     if loaded.builds:
         from dray.cli.compose.images import built
@@ -185,7 +185,7 @@ def _deploy(given: argparse.Namespace, context: Context) -> int:
         raise
 
 
-def _chosen(given: argparse.Namespace, loaded: Loaded) -> Loaded:
+def _select_services(given: argparse.Namespace, loaded: Loaded) -> Loaded:
     """Return the project with only the requested services, at the requested scale."""
     import dataclasses
 
@@ -208,23 +208,25 @@ def _with_local_files(
 
     from dray.cli.compose.mount_check import resolve_mounts
 
-    folder = request.project_directory or os.path.dirname(request.files[0])
+    directory = request.project_directory or os.path.dirname(request.files[0])
     if given.watch:
         from dray.cli.watching.core import rules_of
         from dray.cli.watching.started_files import with_started_files
 
-        started = with_started_files(loaded.project, rules_of(loaded.config), folder)
+        started = with_started_files(loaded.project, rules_of(loaded.config), directory)
         loaded = dataclasses.replace(loaded, project=started)
-    services = frozenset(service.name for service in _chosen(given, loaded).project.services)
-    return resolve_mounts(context, loaded, folder, services, is_recreated=given.force_recreate)
+    services = frozenset(
+        service.name for service in _select_services(given, loaded).project.services
+    )
+    return resolve_mounts(context, loaded, directory, services, is_recreated=given.force_recreate)
 
 
 def say_where(error: DrayError, loaded: Loaded) -> None:
     """Prefix the cluster's error with the file and line, if it names a Compose field."""
-    error.message = _place(loaded, error.context.get("field", "")) + error.message
+    error.message = _position_prefix(loaded, error.context.get("field", "")) + error.message
 
 
-def _place(loaded: Loaded, field: str) -> str:
+def _position_prefix(loaded: Loaded, field: str) -> str:
     """Return a field's position in the file as a message prefix; empty if unknown."""
     from dray.compose import Position
     from dray.compose.parse.tree import mark_at
@@ -232,7 +234,7 @@ def _place(loaded: Loaded, field: str) -> str:
     steps = tuple(field.split("."))
     services: Any = loaded.config.get("services")
     if steps[2:] == ("x-dray", "ingress") and "x-ports" in services[steps[1]]:
-        steps = (*steps[:2], "x-ports")  # which says the same
+        steps = (*steps[:2], "x-ports")  # the equivalent key
     mark = mark_at(loaded.config, steps) if steps[0] else None
     return f"{Position(*mark)}: " if mark and steps[0] in loaded.config else ""
 
@@ -247,16 +249,16 @@ def _refuse(context: Context, problems: tuple[Problem, ...]) -> ExitCode:
 def _tell_orphans(
     context: Context, project: str, changes: Sequence[ServiceChange], in_file: Collection[str]
 ) -> list[ServiceChange]:
-    """Warn of services that the file lacks; return the changes but for what was left out of it."""
+    """Warn of services that the file lacks; return the changes without unselected services."""
     from dray.views import ChangeKind
 
-    kept = [each for each in changes if each.kind is ChangeKind.KEPT]
-    if orphans := [each.service for each in kept if each.service not in in_file]:
+    kept = [change for change in changes if change.kind is ChangeKind.KEPT]
+    if orphans := [change.service for change in kept if change.service not in in_file]:
         context.warn(
             f"warning: project {project} still has services that the file does not have: "
             f"{', '.join(orphans)}; they keep running (remove them with --remove-orphans)"
         )
-    return [each for each in changes if each not in kept or each.service not in in_file]
+    return [change for change in changes if change not in kept or change.service not in in_file]
 
 
 async def _apply(
@@ -307,14 +309,14 @@ async def _apply(
             ),
         )
         read_ago_s = time.monotonic() - read_at_s
-        # The cluster is at work by now: what only telling of it needs is not waited for before.
+        # Imported only now, so that the deployment does not wait for the reporting code.
         from dray.cli.views.changes import ChangesView
         from dray.cli.wait.converged import finish
         from dray.cli.wait.overwritten import tell_overwritten, was_replaced
 
         tell_warnings(context, reply.header)
-        told = _tell_orphans(context, project.name, reply.services, in_file)
-        reply = dataclasses.replace(reply, services=tuple(told))
+        changes = _tell_orphans(context, project.name, reply.services, in_file)
+        reply = dataclasses.replace(reply, services=tuple(changes))
         if given.dry_run:
             return _show_plan(context, project, reply)
         view = ChangesView(project.name, reply.revision, reply.services)
@@ -338,12 +340,12 @@ def _registry_logins(context: Context, project: ProjectSpec) -> dict[str, bytes]
 async def _warn_of_host_names(client: Client, context: Context, loaded: Loaded) -> None:
     """Warn about host names that do not resolve to the cluster."""
     services = loaded.project.services
-    if any(each.dray.ingress for each in services):
+    if any(service.dray.ingress for service in services):
         from dray.cli.compose.host_names import host_warnings
 
         for service, why in await host_warnings(client, services):
-            place = _place(loaded, f"services.{service}.x-dray.ingress")
-            context.warn(f"warning: {place}{why}")
+            position = _position_prefix(loaded, f"services.{service}.x-dray.ingress")
+            context.warn(f"warning: {position}{why}")
 
 
 async def _prepare(
@@ -371,12 +373,12 @@ def _show_plan(context: Context, spec: ProjectSpec, reply: ApplyProjectResponse)
 
     project = spec.name
 
-    # The leader's next round is for all projects: what others lack is not this one's news.
-    unplaced = [each for each in reply.unplaced if each.slots[0].project == project]
+    # The dry run covers all projects; other projects' pending tasks are irrelevant here.
+    unplaced = [pending for pending in reply.unplaced if pending.slots[0].project == project]
     actions = [
-        each
-        for each in reply.actions
-        if each.slot.project == project or each.kind is not PlannedActionKind.CREATE
+        action
+        for action in reply.actions
+        if action.slot.project == project or action.kind is not PlannedActionKind.CREATE
     ]
     view = PlanView(actions, unplaced)
     if context.settings.output_format in (None, OutputFormat.TABLE):

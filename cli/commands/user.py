@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 __all__ = ["add_arguments", "run"]
 
 _ROLES: Final = ("admin", "operator", "deployer", "viewer")
-_NO_BOUND: Final = "any"
-_ANY: Final = -1  # what that word is read as
+_NO_LIMIT_WORD: Final = "any"
+_NO_LIMIT: Final = -1  # the parsed value of that word
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -55,7 +55,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             metavar="N",
             help=(
                 "quota: CPUs that their projects can reserve together, for example 8 or 0.5; "
-                f"{_NO_BOUND}: no limit"
+                f"{_NO_LIMIT_WORD}: no limit"
             ),
         )
         action.add_argument(
@@ -75,25 +75,25 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def _cpu_millis(text: str) -> int:
     from dray.units import parse_cpus
 
-    return _amount(text, parse_cpus)
+    return _parse_amount(text, parse_cpus)
 
 
 def _memory_bytes(text: str) -> int:
     from dray.units import parse_bytes
 
-    return _amount(text, parse_bytes)
+    return _parse_amount(text, parse_bytes)
 
 
 def _replicas(text: str) -> int:
-    if text != _NO_BOUND and not (text.isascii() and text.isdecimal() and len(text) <= 9):
+    if text != _NO_LIMIT_WORD and not (text.isascii() and text.isdecimal() and len(text) <= 9):
         raise argparse.ArgumentTypeError(f"{text[:40]!r} is not a number of replicas")
-    return _amount(text, int)
+    return _parse_amount(text, int)
 
 
-def _amount(text: str, parse: Callable[[str], int]) -> int:
-    """Return an amount; `_ANY` for "any", which removes the limit."""
+def _parse_amount(text: str, parse: Callable[[str], int]) -> int:
+    """Return an amount; `_NO_LIMIT` for "any", which removes the limit."""
     try:
-        return _ANY if text == _NO_BOUND else parse(text)
+        return _NO_LIMIT if text == _NO_LIMIT_WORD else parse(text)
     except InvalidRequest as error:
         raise argparse.ArgumentTypeError(str(error)) from error
 
@@ -114,7 +114,7 @@ def _add(given: argparse.Namespace, context: Context) -> ExitCode:
 
     authority = own_authority(context)
     role, projects = Role[given.role.upper()], tuple(given.projects or ())
-    user = User(given.name, role, projects, quota=_quota(given, None))
+    user = User(given.name, role, projects, quota=_updated_quota(given, None))
 
     async def add(client: Client) -> tuple[Made, User]:
         try:
@@ -130,9 +130,9 @@ def _add(given: argparse.Namespace, context: Context) -> ExitCode:
         return made, stored
 
     made, stored = ask(context, add)
-    lasts = age(made.token.created_unix_s, made.token.expires_unix_s)
+    validity = age(made.token.created_unix_s, made.token.expires_unix_s)
     may = rights(stored)
-    context.warn(f"{user.name} may {may}. To log in, once, within {lasts}:")
+    context.warn(f"{user.name} may {may}. To log in, once, within {validity}:")
     print(made.command, file=context.out)
     return ExitCode.CONVERGED
 
@@ -145,7 +145,7 @@ def _set(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.errors import NotFound
     from dray.views import Role
 
-    if all(each is None for each in (given.role, given.projects, _quota(given, None))):
+    if all(value is None for value in (given.role, given.projects, _updated_quota(given, None))):
         raise UsageError(
             "nothing to change", hint="--role, --project, --cpus, --memory or --replicas"
         )
@@ -161,34 +161,34 @@ def _set(given: argparse.Namespace, context: Context) -> ExitCode:
         role = Role[given.role.upper()] if given.role else known.role
         kept = known.projects if role is Role.DEPLOYER else ()
         projects = kept if given.projects is None else tuple(given.projects)
-        quota = _quota(given, known.quota if role is known.role else None)
+        quota = _updated_quota(given, known.quota if role is known.role else None)
         wanted = dataclasses.replace(known, role=role, projects=projects, quota=quota)
         return (await client.set_user(wanted)).user or wanted
 
-    print(_said(ask(context, change)), file=context.out)
+    print(_describe_user(ask(context, change)), file=context.out)
     return ExitCode.CONVERGED
 
 
-def _said(user: User) -> str:
+def _describe_user(user: User) -> str:
     from dray.cli.views.access import rights
 
     return f"user {user.name}: may {rights(user)}"
 
 
-def _quota(given: argparse.Namespace, known: Quota | None) -> Quota | None:
+def _updated_quota(given: argparse.Namespace, known: Quota | None) -> Quota | None:
     """Return a quota updated from the command line; None if neither sets a limit."""
     import dataclasses
 
     from dray.views import Quota
 
-    told = {
+    flags = {
         "cpu_millis": given.cpus,
         "memory_bytes": given.memory,
         "replicas": given.replicas,
     }
     changes = {
-        name: None if amount == _ANY else amount
-        for name, amount in told.items()
+        name: None if amount == _NO_LIMIT else amount
+        for name, amount in flags.items()
         if amount is not None
     }
     return dataclasses.replace(known or Quota(), **changes) if changes else known

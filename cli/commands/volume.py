@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
-_NAME = "PROJECT/VOLUME"
+_VOLUME_METAVAR = "PROJECT/VOLUME"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -36,25 +36,25 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     copy.add_argument("-a", "--archive", action="store_true", help="keep owner and group")
     copy.add_argument("-L", "--follow-link", action="store_true", help="follow symbolic links")
-    copy.add_argument("source", metavar="SOURCE", help=f"PATH, or {_NAME}:PATH")
-    copy.add_argument("target", metavar="TARGET", help=f"PATH, or {_NAME}:PATH")
+    copy.add_argument("source", metavar="SOURCE", help=f"PATH, or {_VOLUME_METAVAR}:PATH")
+    copy.add_argument("target", metavar="TARGET", help=f"PATH, or {_VOLUME_METAVAR}:PATH")
     save = actions.add_parser("backup", help="save a whole volume to a local file")
-    save.add_argument("volume", metavar=_NAME)
+    save.add_argument("volume", metavar=_VOLUME_METAVAR)
     save.add_argument("file", metavar="FILE", help="tar archive to write; it must not exist yet")
     restore = actions.add_parser(
         "restore", help="replace a volume's data by a backup; the current data is saved first"
     )
     restore.add_argument("file", metavar="FILE", help="a file made by `dray volume backup`")
-    restore.add_argument("volume", metavar=_NAME)
+    restore.add_argument("volume", metavar=_VOLUME_METAVAR)
     move = actions.add_parser(
         "move", help="move a volume to another node, with its services; stop them first"
     )
-    move.add_argument("volume", metavar=_NAME)
+    move.add_argument("volume", metavar=_VOLUME_METAVAR)
     move.add_argument("target", metavar="NODE", help="node to move it to")
     recover = actions.add_parser(
         "recover", help="abandon a volume's lost copy, or choose the current copy"
     )
-    recover.add_argument("volume", metavar=_NAME)
+    recover.add_argument("volume", metavar=_VOLUME_METAVAR)
     recover.add_argument(
         "--from",
         dest="source",
@@ -63,7 +63,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="use the stale copy on this node; default: start with an empty volume",
     )
     remove = actions.add_parser("rm", help="remove volumes with their data")
-    remove.add_argument("volumes", nargs="+", metavar=_NAME)
+    remove.add_argument("volumes", nargs="+", metavar=_VOLUME_METAVAR)
     for action in (restore, recover, remove):
         action.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     for action in (listing, copy, save, restore, move, remove):
@@ -87,7 +87,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     if given.action == "recover":
         from dray.cli.storage.recovery import recover
 
-        return asyncio.run(recover(given, context, lambda text: _check(given, context, text)))
+        return asyncio.run(recover(given, context, lambda text: _confirm(given, context, text)))
     actions = {"cp": _copy, "backup": _backup, "restore": _restore, "move": _move, "rm": _remove}
     return asyncio.run(actions[given.action](given, context))
 
@@ -99,10 +99,10 @@ def _list(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.storage import VolumesView
     from dray.clock import SystemClock
 
-    found = ask(context, lambda client: ask_nodes(client, given.nodes, with_sizes=given.size))
-    volumes = volumes_of(found.nodes, given.project_name or "", is_all=given.all)
+    inventory = ask(context, lambda client: ask_nodes(client, given.nodes, with_sizes=given.size))
+    volumes = volumes_of(inventory.nodes, given.project_name or "", is_all=given.all)
     context.show(VolumesView(volumes, SystemClock().unix_s()))
-    for line in found.missing:
+    for line in inventory.missing:
         context.warn(f"warning: {line}")
     return ExitCode.CONVERGED
 
@@ -117,19 +117,19 @@ async def _found(
     is_sure: bool = False,
     is_removal: bool = False,
 ) -> list[tuple[str, StoredVolume]]:
-    """Return the volumes that are named, each with its node.
+    """Return the named volumes, each with its node.
 
     Args:
         client: The cluster.
-        context: Is told which nodes do not answer: they may have the volumes, too.
-        names: Their names.
-        nodes: Where they are; empty: it is found out.
-        with_sizes: Also how large they are.
-        is_sure: Without all nodes it is refused: one may have newer data.
-        is_removal: The current copy is not chosen over stale ones: the user must name the node.
+        context: Receives warnings about nodes that do not respond, which may have them too.
+        names: The volumes' names.
+        nodes: The nodes to search; empty for all.
+        with_sizes: Also measure their sizes.
+        is_sure: Refuse unless all nodes respond, because one may have newer data.
+        is_removal: Do not prefer the current copy over stale ones: the user must name the node.
 
     Raises:
-        UsageError: One is not there, or on several nodes of which none is named.
+        UsageError: One does not exist, or is on several nodes of which none is named.
         Unavailable: One is on none of the nodes that respond, and others do not.
     """
     from dray.cli.storage.asking import ask_nodes
@@ -138,34 +138,34 @@ async def _found(
     from dray.errors import Unavailable
 
     known = await ask_nodes(client, nodes, with_sizes=with_sizes)
-    found = []
+    volumes = []
     for name in names:
-        places = volumes_named(name, known.nodes)
-        if not places and known.missing:
+        copies = volumes_named(name, known.nodes)
+        if not copies and known.missing:
             raise Unavailable(
                 f"volume {name} may be on a node that did not respond: {'; '.join(known.missing)}",
                 hint="see `dray node ls`",
             )
-        if not places:
+        if not copies:
             raise UsageError(f"no node has a volume {name}", hint="see `dray volume ls`")
-        places = chosen_copies(name, places, is_named=bool(nodes), is_removal=is_removal)
-        if len(places) > 1 and not nodes:
-            where = ", ".join(node for node, _ in places)
+        copies = chosen_copies(name, copies, is_named=bool(nodes), is_removal=is_removal)
+        if len(copies) > 1 and not nodes:
+            where = ", ".join(node for node, _ in copies)
             raise UsageError(
                 f"{name} is on several nodes: {where}", hint="choose one with --node NODE"
             )
         if is_sure and known.missing and not nodes:
             raise UsageError(
                 f"{name} may also be on another node: {'; '.join(known.missing)}",
-                hint=f"if its data is on {places[0][0]}, add --node {places[0][0]}",
+                hint=f"if its data is on {copies[0][0]}, add --node {copies[0][0]}",
             )
-        found += places
+        volumes += copies
     for line in known.missing:
         context.warn(f"warning: {line}")
-    return found
+    return volumes
 
 
-async def _one(
+async def _find_one_volume(
     client: Client,
     context: Context,
     given: argparse.Namespace,
@@ -173,15 +173,15 @@ async def _one(
     *,
     is_sure: bool = False,
 ) -> tuple[VolumeTarget, StoredVolume]:
-    """Return the one volume of a name."""
+    """Find the single copy of a volume that the command means."""
     from dray.views import VolumeTarget
 
-    found = await _found(client, context, [name], given.nodes, is_sure=is_sure)
-    if len(found) > 1:
+    copies = await _found(client, context, [name], given.nodes, is_sure=is_sure)
+    if len(copies) > 1:
         raise UsageError(
-            f"{name} is on {len(found)} of these nodes", hint="choose one with --node NODE"
+            f"{name} is on {len(copies)} of these nodes", hint="choose one with --node NODE"
         )
-    node, volume = found[0]
+    node, volume = copies[0]
     if volume.is_stale and is_sure:
         raise UsageError(
             f"the copy of {name} on {node} is stale",
@@ -201,7 +201,7 @@ async def _copy(given: argparse.Namespace, context: Context) -> ExitCode:
     source, target = sides(given, example)
     name, path = source or target or ("", "")
     async with connected(context) as client:
-        volume, _ = await _one(client, context, given, name)
+        volume, _ = await _find_one_volume(client, context, given, name)
         options = CopyOptions(
             TaskTarget(), path, given.archive, follow_links=given.follow_link, volume=volume
         )
@@ -216,9 +216,9 @@ async def _backup(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.storage.volume_copies import save
     from dray.cli.views.text import bytes_text
 
-    path = await asyncio.to_thread(_new_file, given.file)
+    path = await asyncio.to_thread(_require_new_path, given.file)
     async with connected(context) as client:
-        target, volume = await _one(client, context, given, given.volume)
+        target, volume = await _find_one_volume(client, context, given, given.volume)
         if volume.users:
             context.warn(
                 f"warning: {', '.join(volume.users)} may write to it during the copy; for a "
@@ -231,7 +231,7 @@ async def _backup(given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _new_file(name: str) -> Path:
+def _require_new_path(name: str) -> Path:
     from pathlib import Path
 
     path = Path(name).absolute()
@@ -240,13 +240,13 @@ def _new_file(name: str) -> Path:
     return path
 
 
-def _free_file(name: str) -> Path:
-    """Return the first file of this name that does not exist: one from before may be needed."""
+def _unused_backup_path(name: str) -> Path:
+    """Return an unused file name, so that an earlier safety copy is never overwritten."""
     import itertools
     from pathlib import Path
 
     names = (f"{name}{f'-{number}' if number > 1 else ''}.tar" for number in itertools.count(1))
-    return next(path for path in (Path(each).absolute() for each in names) if not path.exists())
+    return next(path for path in (Path(name).absolute() for name in names) if not path.exists())
 
 
 async def _restore(given: argparse.Namespace, context: Context) -> ExitCode:
@@ -265,15 +265,15 @@ async def _restore(given: argparse.Namespace, context: Context) -> ExitCode:
     if not backup.has_checksum:
         context.warn(f"warning: {path} has no checksum: damage inside its files cannot be detected")
     async with connected(context) as client:
-        target, volume = await _one(client, context, given, given.volume)
+        target, volume = await _find_one_volume(client, context, given, given.volume)
         if volume.users:
             raise FailedPrecondition(
                 f"{', '.join(volume.users)} uses {given.volume}",
                 hint="stop the service first: `dray stop`, and `dray start` afterwards",
             )
         await check_node(client, target)
-        before = await asyncio.to_thread(_free_file, f"{volume.name}-before-restore")
-        _check(given, context, f"Replace the data of {given.volume} on {target.node} by {size}?")
+        before = await asyncio.to_thread(_unused_backup_path, f"{volume.name}-before-restore")
+        _confirm(given, context, f"Replace the data of {given.volume} on {target.node} by {size}?")
         await save(client, target, before)
         print(f"the old data is in {before}", file=context.out, flush=True)
         try:
@@ -298,7 +298,7 @@ async def _move(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.errors import FailedPrecondition
 
     async with connected(context) as client:
-        source, volume = await _one(client, context, given, given.volume, is_sure=True)
+        source, volume = await _find_one_volume(client, context, given, given.volume, is_sure=True)
         if not volume.project:
             raise UsageError(f"{given.volume} belongs to no project: copy it by `dray volume cp`")
         if volume.users:
@@ -307,9 +307,11 @@ async def _move(given: argparse.Namespace, context: Context) -> ExitCode:
             )
         where = (volume.project, volume.name, given.target)
         await client.move_volume(*where, Write(dry_run=True))  # refused before anything is copied
-        there = await ask_nodes(client, [given.target])
-        if there.missing or volumes_named(volume.name, there.nodes):
-            why = "; ".join(there.missing) or f"{given.target} has a volume of this name already"
+        on_target = await ask_nodes(client, [given.target])
+        if on_target.missing or volumes_named(volume.name, on_target.nodes):
+            why = (
+                "; ".join(on_target.missing) or f"{given.target} has a volume of this name already"
+            )
             raise FailedPrecondition(why, hint="see `dray volume ls`")
         target = dataclasses.replace(source, node=given.target)
         await copy(client, source, target)
@@ -332,31 +334,31 @@ async def _remove(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.views import StorageRemoval
 
     async with connected(context) as client:
-        found = await _found(
+        copies = await _found(
             client, context, given.volumes, given.nodes, with_sizes=True, is_removal=True
         )
-        for node, volume in found:
+        for node, volume in copies:
             if volume.users:
                 raise FailedPrecondition(
                     f"{', '.join(volume.users)} uses {shown_name(volume)} on {node}; nothing was "
                     "removed",
                     hint="`dray down SERVICE` removes a service, `dray stop SERVICE` stops it",
                 )
-        for node, volume in found:
+        for node, volume in copies:
             size = "" if volume.size_bytes is None else f", {bytes_text(volume.size_bytes)}"
             stale = " (stale copy)" if volume.is_stale else ""
             print(f"{shown_name(volume)} on {node}{size}{stale}", file=context.err)
-        _check(given, context, "Remove these volumes with all their data?")
+        _confirm(given, context, "Remove these volumes with all their data?")
         problems = 0
-        for node, volume in found:
-            async for done in client.remove_storage(node, StorageRemoval(volumes=(volume.name,))):
-                problems += bool(done.problem)
-                what = f"stays: {done.problem}" if done.problem else "removed"
+        for node, volume in copies:
+            async for result in client.remove_storage(node, StorageRemoval(volumes=(volume.name,))):
+                problems += bool(result.problem)
+                what = f"stays: {result.problem}" if result.problem else "removed"
                 print(f"{shown_name(volume)} on {node} {what}", file=context.out)
     return ExitCode.REFUSED if problems else ExitCode.CONVERGED
 
 
-def _check(given: argparse.Namespace, context: Context, question: str) -> None:
+def _confirm(given: argparse.Namespace, context: Context, question: str) -> None:
     """Ask before data is lost.
 
     Raises:

@@ -12,7 +12,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     add_format(parser)
 
 
@@ -28,12 +28,12 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
     reply = ask(context, lambda client: client.list_users())
     settings = context.settings
     files = settings.tls_files
-    shown = None if files is None else files.read()
-    authorities = re.findall(rb"-----BEGIN.*?-----END[^\n]*", shown.ca if shown else b"", re.S)
-    found = signed_by(shown.cert, authorities) if shown else None
-    name = found.identity.name if found and found.identity else ""
-    user = next((each for each in reply.users if each.name == name), None)
-    if user is None or shown is None:
+    tls = None if files is None else files.read()
+    authorities = re.findall(rb"-----BEGIN.*?-----END[^\n]*", tls.ca if tls else b"", re.S)
+    verified = signed_by(tls.cert, authorities) if tls else None
+    name = verified.identity.name if verified and verified.identity else ""
+    user = next((user for user in reply.users if user.name == name), None)
+    if user is None or tls is None:
         raise FailedPrecondition(
             "you are not logged in: this connection has no user's certificate",
             hint="`dray login` gets one; a cluster made with `dray init --etcd` has no users, "
@@ -41,5 +41,5 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
         )
     cluster_id = reply.header.cluster_id or ""
     name = settings.context.name if settings.context else ""
-    context.show(SelfView(user, cluster_id, name, valid_until_unix_s(shown.cert)))
+    context.show(SelfView(user, cluster_id, name, valid_until_unix_s(tls.cert)))
     return ExitCode.CONVERGED
