@@ -35,7 +35,7 @@ _SHARED_PROPAGATIONS: Final = frozenset({"shared", "rshared"})
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """What a container may do through the cluster's socket.
+    """A container's access level to the cluster's Docker API.
 
     Attributes:
         is_read_only: It may only make read requests.
@@ -67,7 +67,7 @@ def reaches_docker(container: ContainerSpec) -> bool:
 
 
 def access_of(container: ContainerSpec) -> Access | None:
-    """Return what a container may do; None: it has no access, or only to its node's engine."""
+    """Return a container's access level; None if it has none, or only to its node's engine."""
     mounts = _socket_mounts(container)
     if not mounts or container.engine_socket:
         return None

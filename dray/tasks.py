@@ -77,7 +77,7 @@ class _Loop:
 
 
 class Supervisor:
-    """Runs a daemon's loops side by side until they end, one fails for good, or it is cancelled."""
+    """Runs a daemon's loops until they finish, one fails fatally, or it is cancelled."""
 
     def __init__(
         self,
@@ -115,15 +115,15 @@ class Supervisor:
         self._loops[name] = _Loop(name, run, LoopStatus(name))
 
     def statuses(self) -> tuple[LoopStatus, ...]:
-        """Return how each loop is doing, in the order they were added."""
+        """Return the status of each loop, in the order they were added."""
         return tuple(loop.status for loop in self._loops.values())
 
     async def run(self) -> None:
         """Run all loops; return when all are done. Cancelling it cancels them and waits for them.
 
         Raises:
-            DrayError: One that ended a loop for good. The others were cancelled first. Of several
-                the first.
+            DrayError: One that ended a loop permanently. The others were cancelled first. Of
+                several the first.
         """
         self._is_started = True
         try:

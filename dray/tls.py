@@ -124,7 +124,7 @@ class TlsFiles:
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """What `TlsFiles` held, in PEM; the key never shows in `repr` or logs.
+    """The contents of `TlsFiles`, in PEM; the key never shows in `repr` or logs.
 
     Attributes:
         cert: Own certificate; empty: a client that shows none.

@@ -66,7 +66,7 @@ class Lineage:
 
     @property
     def pem(self) -> bytes:
-        """All certificates, that of the CA first."""
+        """All certificates, the signing CA's first."""
         return self.authority.pem + self.others
 
     @property
@@ -107,9 +107,11 @@ def endorsements_of(authority: Authority, certificates: bytes) -> bytes:
     }
     chain: list[x509.Certificate] = []
     wanted = authority.certificate.subject
-    while len(chain) < _ENDORSEMENTS_MAX and (each := by_subject.pop(wanted, None)) is not None:
-        chain.append(each)
-        wanted = each.issuer
+    while (
+        len(chain) < _ENDORSEMENTS_MAX and (certificate := by_subject.pop(wanted, None)) is not None
+    ):
+        chain.append(certificate)
+        wanted = certificate.issuer
     return _pem(chain)
 
 

@@ -420,7 +420,7 @@ def _without_none(hint: Any) -> tuple[Any, bool]:
 
 
 def _zero(hint: Any) -> Any:
-    """Return what an absent field of that type is; MISSING if there is no such value."""
+    """Return the zero value of a type, or MISSING if it has none."""
     if hint in _IDS:
         return MISSING
     if get_origin(hint) is tuple:

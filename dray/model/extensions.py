@@ -220,9 +220,9 @@ class Overlap(enum.Enum):
     SKIP = 1
     """Nothing: the job runs again at the next tick."""
     WAIT = 2
-    """It runs when the earlier run has ended. Several ticks that wait are one run."""
+    """Start when the previous run has finished. Several waiting runs merge into one."""
     REPLACE = 3
-    """The earlier run is ended, then it runs."""
+    """Stop the previous run, then start."""
 
 
 class MissedTicks(enum.Enum):

@@ -112,7 +112,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class ServiceFacts:
-    """What one node publishes about one service; or, merged by a view, what all of them say.
+    """One node's gossip record of a service, or the merged record of all nodes.
 
     A node that knows a service may publish this without endpoints.
 
@@ -178,7 +178,7 @@ class FactView(Protocol):
         ...
 
     def service(self, service: ServiceKey) -> ServiceFacts | None:
-        """Return what is known of a service as a whole, or None if no node publishes it.
+        """Return the merged record of a service, or None if no node publishes it.
 
         Revision, VIP, published ports and affinity are those of the highest service revision that a
         usable member (neither dead nor left) publishes; if there is none, that any member does. Of

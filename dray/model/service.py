@@ -60,7 +60,7 @@ JOB_KINDS: Final = frozenset({ServiceModeKind.REPLICATED_JOB, ServiceModeKind.GL
 
 @dataclass(frozen=True, slots=True)
 class ServiceMode:
-    """How many tasks.
+    """The mode and replica count of a service.
 
     Attributes:
         kind: How they are counted.
@@ -113,7 +113,7 @@ class RestartPolicy:
 
 
 class UpdateOrder(enum.Enum):
-    """Whether the old task ends before the new one starts."""
+    """Whether an update stops the old task before it starts the new one."""
 
     STOP_FIRST = 1
     START_FIRST = 2
@@ -243,7 +243,7 @@ class Link:
 
 
 class DependencyCondition(enum.Enum):
-    """What must hold of the other service before this one starts."""
+    """The condition of a `depends_on` entry."""
 
     STARTED = 1
     HEALTHY = 2
@@ -297,12 +297,12 @@ class TaskTemplate:
 
     @property
     def cpu_share_millis(self) -> int:
-        """What its use of the CPU is compared with: its reservation, its limit, or one CPU."""
+        """The base of CPU use percentages: its reservation, its limit, or one CPU."""
         return self.reservations.cpu_millis or self.container.limits.cpu_millis or 1000
 
     @property
     def memory_share_bytes(self) -> int:
-        """What its use of memory is compared with: its reservation or limit; 0: it has neither."""
+        """The base of memory use percentages: its reservation or limit; 0: it has neither."""
         return self.reservations.memory_bytes or self.container.limits.memory_bytes or 0
 
     @property
@@ -374,7 +374,7 @@ class ServiceSpec:
 
     @property
     def pinned_task(self) -> TaskTemplate:
-        """What makes a task, with `pinned_image`."""
+        """The task template, with `pinned_image`."""
         if self.image_pin is None:
             return self.task
         return replace(self.task, container=replace(self.task.container, image=self.pinned_image))

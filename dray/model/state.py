@@ -54,7 +54,7 @@ class TaskAssignment:
 
 @dataclass(frozen=True, slots=True)
 class TaskSpecEntry:
-    """What a service revision runs: sent and stored once, however many tasks refer to it.
+    """The task spec of a service revision, sent and stored once for all its tasks.
 
     `ServiceRecord.spec_entry` makes one.
 

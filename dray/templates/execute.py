@@ -185,8 +185,8 @@ class _Renderer:
 
     def _eval_and_or(self, call: Call, dot: Value, last: tuple[Value, ...]) -> Value:
         value: Value = None
-        for each in call.values:
-            value = self._operand(each, dot)
+        for operand in call.values:
+            value = self._operand(operand, dot)
             if is_true(value) is (call.name == "or"):
                 return value
         if not call.values and not last:

@@ -110,7 +110,7 @@ def _equal(*values: Value) -> bool:
         if isinstance(first, Group | Mapping) or isinstance(other, Group | Mapping):
             raise Fault("several fields cannot be compared")
         if None not in (first, other) and _type_name(first) != _type_name(other):
-            text = next(each for each in (first, other) if not isinstance(each, str))
+            text = next(operand for operand in (first, other) if not isinstance(operand, str))
             hint = (
                 f'write "{shown(text)}"' if "text" in (_type_name(first), _type_name(other)) else ""
             )

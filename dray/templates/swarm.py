@@ -253,10 +253,10 @@ def could_be(template: str, text: str) -> bool:
     *between, last = others
     at = len(first)
     for piece in between:
-        found = text.find(piece, at)
-        if found < 0:
+        offset = text.find(piece, at)
+        if offset < 0:
             return False
-        at = found + len(piece)
+        at = offset + len(piece)
     return text.startswith(first) and text.endswith(last) and at + len(last) <= len(text)
 
 
@@ -345,7 +345,7 @@ def _fill_variable(variable: EnvVar, given: Group, mistakes: Mistakes) -> EnvVar
 
 def _uses_swarm_fields(text: str) -> bool:
     """Return whether a template refers to `.Node`, `.Service` or `.Task`, validly or not."""
-    actions = (each.partition("}}")[0] for each in text.split("{{")[1:])
+    actions = (piece.partition("}}")[0] for piece in text.split("{{")[1:])
     return any(_SWARM_FIELD.search(action) for action in actions)
 
 
@@ -407,10 +407,10 @@ def fill_volume(volume: VolumeSpec, values: Placeholders, mistakes: Mistakes) ->
 def functions_of(content: bytes) -> frozenset[str]:
     """Return which of `CONTENT_FUNCTIONS` a template of a config or secret calls."""
     try:
-        found = _parse_template(_decode(content), CONTENT_FUNCTIONS).functions
+        called = _parse_template(_decode(content), CONTENT_FUNCTIONS).functions
     except Fault:
         return frozenset()
-    return found & frozenset(CONTENT_FUNCTIONS)
+    return called & frozenset(CONTENT_FUNCTIONS)
 
 
 def fill_content(

@@ -194,7 +194,7 @@ _PIPE: Final = _Token("mark", "|")
 
 @dataclass(slots=True)
 class _OpenBlock:
-    """A block that has not ended: where its content goes, and how many variables were there."""
+    """An unclosed block: the list that receives its content, and the variable count before it."""
 
     block: Block
     nodes: list[Node]

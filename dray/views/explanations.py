@@ -44,7 +44,7 @@ class ExplainServiceResponse:
         pending: Slots without a task, grouped by the same reasons.
         restarting: Slots whose tasks do not stay up.
         scaling: How it is scaled automatically; None: it is not.
-        job: Its runs. None: it is no job, and nobody ran it by hand.
+        job: Its runs. None: it is not a job and has no manual runs.
     """
 
     header: ResponseHeader = NO_HEADER

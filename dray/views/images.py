@@ -86,7 +86,7 @@ class ImageQuery:
 
 @dataclass(frozen=True, slots=True)
 class ImageInfo:
-    """What a node found about one image.
+    """The result of looking up one image.
 
     Attributes:
         index: Position of the image in the query.
@@ -103,7 +103,7 @@ class ImageInfo:
 
 @dataclass(frozen=True, slots=True)
 class InspectImagesResponse:
-    """What a node found about one image of a query."""
+    """The result for one image of a query."""
 
     header: ResponseHeader | None = None
     image: ImageInfo = ImageInfo()

@@ -41,7 +41,7 @@ __all__ = [
 
 
 class ChangeKind(enum.Enum):
-    """What happened to a service."""
+    """The kind of change to a service."""
 
     UNCHANGED = 1
     CREATED = 2
@@ -73,7 +73,7 @@ class SpecChange:
 
 @dataclass(frozen=True, slots=True)
 class ServiceChange:
-    """What a write did to one service.
+    """The change that a write made to one service.
 
     Attributes:
         service: Its name.

@@ -48,7 +48,7 @@ class TaskTarget:
 
 @dataclass(frozen=True, slots=True)
 class LogPosition:
-    """How far the lines of one attempt were read.
+    """The read position in the logs of one attempt.
 
     Attributes:
         task_id: The task that wrote them.
@@ -65,7 +65,7 @@ class LogPosition:
 
 @dataclass(frozen=True, slots=True)
 class LogQuery:
-    """Which log lines are wanted.
+    """A query for log lines.
 
     Attributes:
         project: The project; must be set.

@@ -82,7 +82,7 @@ class Reading:
     redactor: Redactor = field(default_factory=Redactor)
 
     def sorted_problems(self) -> tuple[Problem, ...]:
-        """Return what is wrong by position, without confidential values."""
+        """Return the problems by position, with confidential values redacted."""
         return self.redactor.redact(self.problems.sorted())
 
 
@@ -290,7 +290,7 @@ def _copy_scale_to_replicas(config: Map) -> None:
 def _read_env_files(
     session: Session, name: str, service: Map, environment: Mapping[str, str]
 ) -> None:
-    """Add the variables of a service's env files; what the service says itself wins."""
+    """Add the variables of a service's env files; its `environment` wins."""
     files = service.get("env_file")
     if not files:
         return

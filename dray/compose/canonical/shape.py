@@ -307,8 +307,8 @@ def _lists(value: Map) -> Map:
     for key in sorted(value):
         inner = value[key]
         items = Seq(value.marks.get(key))
-        for each in inner if isinstance(inner, Seq) else [inner]:
-            items.add(scalar_text(each), value.marks.get(key))
+        for item in inner if isinstance(inner, Seq) else [inner]:
+            items.add(scalar_text(item), value.marks.get(key))
         result.put(key, items, value.marks.get(key), value.key_marks.get(key))
     return result
 
@@ -323,12 +323,12 @@ def _hosts(value: Any) -> Seq:
     else:
         for index, item in enumerate(value):
             separator = "=" if "=" in item else ":"
-            host, found, rest = item.partition(separator)
-            if not found:
+            host, has_separator, rest = item.partition(separator)
+            if not has_separator:
                 raise _BadValue(f"{item!r} has no address")
             hosts += [(host, address, value.mark_of(index)) for address in rest.split(",")]
     result = Seq(getattr(value, "mark", None))
-    for host, address, mark in sorted(hosts, key=lambda each: each[:2]):
+    for host, address, mark in sorted(hosts, key=lambda entry: entry[:2]):
         if not host or ":" in host or "=" in host:
             raise _BadValue(f"{host!r} is not a valid host name")
         is_bracketed = len(address) > 2 and address[0] == "[" and address[-1] == "]"

@@ -50,7 +50,7 @@ class Change:
 
     Attributes:
         path: Which key, in Compose's words: "services.web.deploy.replicas".
-        before: Its value before, for display; empty: nothing was said. Never a secret.
+        before: Its previous value, for display; empty: it was not set. Never a secret.
         after: Its value after.
     """
 
@@ -74,7 +74,7 @@ class ServiceDiff:
 
 @dataclass(frozen=True, slots=True)
 class ProjectDiff:
-    """What happens to a project.
+    """The differences between two versions of a project.
 
     Attributes:
         services: Services that change, sorted by name.
@@ -166,7 +166,7 @@ _COMPOSE_PATHS: Final = {
 
 
 def diff_projects(before: ProjectSpec | None, after: ProjectSpec) -> ProjectDiff:
-    """Return what changes from one project to another; None: there is none yet.
+    """Compare two versions of a project; `before` is None for a new project.
 
     A service is also replaced when a network, volume, config or secret that it uses changes in a
     way that requires it: containers keep what they mounted at start.
@@ -249,7 +249,7 @@ def _sources(files: tuple[FileMount, ...]) -> set[str]:
 
 
 def _project_changes(before: ProjectSpec, after: ProjectSpec) -> list[Change]:
-    """Return the changes of what `x-dray` says of the project."""
+    """Return the changes of the project's `x-dray` settings."""
     return [
         Change(f"x-dray.{name}", _format_value(old), _format_value(new))
         for name in ("policy", "gang", "labels")

@@ -174,7 +174,7 @@ def _describe_multiple(service: ServiceSpec) -> str:
 
 
 def _check_volume_names(project: ProjectSpec) -> Iterator[Refusal]:
-    """Yield names that Docker's own volume driver refuses; those of others have other rules."""
+    """Yield volume names that Docker's local driver rejects; other drivers are not checked."""
     for volume in project.volumes:
         if volume.external or volume.driver not in ("", "local") or has_placeholders(volume.name):
             continue
@@ -316,7 +316,7 @@ def _is_web_address(url: str) -> bool:
 
 
 def _check_autoscale(service: ServiceSpec) -> Iterator[Refusal]:
-    """Yield what keeps a service from being scaled automatically."""
+    """Yield the problems with a service's autoscaling settings."""
     scaled = service.dray.autoscale
     if scaled is None:
         return
@@ -350,7 +350,7 @@ def _check_autoscale(service: ServiceSpec) -> Iterator[Refusal]:
         mode = service.task.network_mode.name.lower()
         message = f"cannot be counted with network_mode: {mode}"
         yield Refusal((*path, "connections"), message, "remove one of them", is_mistake=True)
-    if scaled.requests_target and all(each.users for each in service.dray.ingress):
+    if scaled.requests_target and all(route.users for route in service.dray.ingress):
         message = "cannot be counted: no host name leads to the service without a password"
         hint = 'write x-ports: ["shop.example.com:8000/https"], or `connections` here'
         yield Refusal((*path, "requests"), message, hint, is_mistake=True)
@@ -369,7 +369,7 @@ def _has_vip(service: ServiceSpec) -> bool:
 
 
 def _singleton_problems(service: ServiceSpec) -> Iterator[tuple[str, str]]:
-    """Yield what keeps a service from being a singleton, and what to do."""
+    """Yield a message and hint for each setting that conflicts with `singleton`."""
     mode = service.mode
     if mode.kind in GLOBAL_KINDS:
         yield f"a singleton is not {mode.kind.name.lower().replace('_', '-')}", "remove deploy.mode"

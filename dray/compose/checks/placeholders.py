@@ -46,7 +46,7 @@ _File: TypeAlias = ConfigSpec | SecretSpec
 
 
 def placeholder_mistakes(project: ProjectSpec) -> Iterator[tuple[Path, Mistake]]:
-    """Yield what is wrong with placeholders, each place once, by its path in the project."""
+    """Yield the first placeholder error of each path in the project."""
     mistakes: Mistakes = {}
     volumes = {volume.key: volume for volume in project.volumes}
     files: dict[tuple[str, str], _File] = {
@@ -57,7 +57,7 @@ def placeholder_mistakes(project: ProjectSpec) -> Iterator[tuple[Path, Mistake]]
     for service in project.services:
         container = service.task.container
         mounted = _mounted_volumes(container, volumes)
-        templates = [each for each in _files(container) if _is_file_template(files.get(each))]
+        templates = [key for key in _files(container) if _is_file_template(files.get(key))]
         if not container.placeholders:
             mistakes |= _check_unflagged(service, mounted, templates)
             continue
@@ -146,7 +146,7 @@ def _check_content(
     container: ContainerSpec,
     values: Placeholders,
 ) -> Mistakes:
-    """Return what is wrong with the content of a config or secret for a task that mounts it."""
+    """Return the errors from expanding a config or secret for a task that mounts it."""
     known: dict[str, dict[str, bytes]] = {}
     mounts: dict[str, tuple[FileMount, ...]] = {
         "secret": container.secrets,
@@ -154,10 +154,10 @@ def _check_content(
     }
     functions = functions_of(entry.content)
     for function, mounted in mounts.items():
-        paths = ((f"{function}s", each.source) for each in mounted)
+        paths = ((f"{function}s", mount.source) for mount in mounted)
         used = [files[path] for path in paths if path in files]
-        if function in functions and any(each.external for each in used):
+        if function in functions and any(file.external for file in used):
             return {}  # its inputs are only in the cluster
-        known[function] = {each.key: each.content for each in used}
+        known[function] = {file.key: file.content for file in used}
     filled = fill_content(values, container, entry.content, known["secret"], known["config"])
     return {(): filled} if isinstance(filled, Mistake) else {}

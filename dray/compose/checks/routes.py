@@ -61,7 +61,7 @@ def clashes(services: Iterable[tuple[str, ServiceSpec]]) -> Iterator[Clash]:
 
 
 def route_problem(route: IngressRoute) -> tuple[str, str] | None:
-    """Return what is wrong with a route, and what to do; None: nothing is."""
+    """Return the message and hint for an invalid route, or None if it is valid."""
     for host in route.hosts:
         is_host = _HOST.fullmatch(host) and len(host) <= _HOST_LENGTH_MAX
         if not is_host or host.rpartition(".")[2].isdecimal():
@@ -77,7 +77,7 @@ def route_problem(route: IngressRoute) -> tuple[str, str] | None:
 
 
 def _option_problem(route: IngressRoute) -> tuple[str, str] | None:
-    """Return what is wrong with the options of a route.
+    """Return the message and hint for a route's invalid option, or None.
 
     Caddy expands placeholders in braces, even to file contents, so no value may contain any.
     """

@@ -106,7 +106,7 @@ class _ExtendsResolver:
         where: Keys = ("services", name, "extends")
         here = (source.path, name)
         if here in trail or len(trail) >= CHAIN_MAX:
-            names = [each for _, each in (*trail, here)]
+            names = [service_name for _, service_name in (*trail, here)]
             message = f"services extend one another more than {CHAIN_MAX} deep"
             if here in trail:
                 shown = " -> ".join(names[trail.index(here) :])

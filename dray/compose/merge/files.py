@@ -191,7 +191,7 @@ def _as_list(value: object) -> list[str]:
 
 
 def _import_section(session: Session, imported: Map, root: Map, section: str, file: _File) -> None:
-    """Add one section of an included project; what the document itself says wins."""
+    """Add one section of an included project; the including document wins."""
     if root.get(section) is None:
         root.put(section, Map(imported.mark_of(section)), imported.mark_of(section))
     target = root[section]

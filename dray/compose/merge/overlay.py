@@ -106,8 +106,8 @@ def _as_list(side: _Operand) -> Seq:
             if inner is None:
                 result.add(key, mark)
             else:
-                for each in inner if isinstance(inner, Seq) else [inner]:
-                    result.add(f"{key}={scalar_text(each)}", mark)
+                for item in inner if isinstance(inner, Seq) else [inner]:
+                    result.add(f"{key}={scalar_text(item)}", mark)
     elif isinstance(value, str):
         result.add(value, side.mark)
     return result

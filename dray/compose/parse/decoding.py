@@ -24,7 +24,7 @@ class NotText(Exception):
     """
 
     def __init__(self, line: int, column: int, message: str) -> None:
-        """Say what is wrong and where."""
+        """Record the position and the message."""
         super().__init__(message)
         self.line = line
         self.column = column

@@ -54,7 +54,7 @@ class BadEnvFile(Exception):
     """
 
     def __init__(self, line: int, message: str) -> None:
-        """Say what is wrong in which line."""
+        """Record the line and the message."""
         super().__init__(message)
         self.line = line
         self.message = message

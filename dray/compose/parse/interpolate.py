@@ -45,7 +45,7 @@ class BadTemplate(Exception):
     """
 
     def __init__(self, cause: str, hint: str = "", template: str = "") -> None:
-        """Say what is wrong, with which template, and what to do."""
+        """Record the cause, the hint and the template."""
         shown = template if len(template) <= 80 else template[:80] + "…"
         self.message = f"{shown!r} {cause}" if template else cause
         super().__init__(self.message)
@@ -95,7 +95,7 @@ def substitute(template: str, lookup: Lookup, unset: set[str] | None = None, dep
 def _expand_variable(
     template: str, dollar: int, lookup: Lookup, unset: set[str] | None, depth: int
 ) -> tuple[str, int]:
-    """Return what the text at a dollar sign becomes, and where it ends."""
+    """Expand the variable at a dollar sign; return its value and the next offset."""
     start = dollar + 1
     following = template[start : start + 1]
     if following == "$":

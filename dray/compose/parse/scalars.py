@@ -49,7 +49,7 @@ _PLAIN_EXPONENT_MAX: Final = 6  # from 1e+06 on a float is written with an expon
 
 
 def resolve(text: str) -> str | int | float | bool | None:
-    """Return what an unquoted scalar without a tag stands for."""
+    """Convert an unquoted, untagged scalar to its value."""
     if text in _KEYWORDS:
         return _KEYWORDS[text]
     if text[0] not in _NUMBER_STARTS or len(text) > _DIGITS_MAX:
@@ -76,7 +76,7 @@ def _integer(digits: str) -> int | float:
 
 
 def resolve_tagged(tag: str, text: str) -> str | int | float | bool | None:
-    """Return what a scalar with an explicit tag stands for.
+    """Convert a scalar with an explicit tag to its value.
 
     Raises:
         ValueError: The text is not of the type that its tag names.

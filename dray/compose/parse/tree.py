@@ -162,7 +162,7 @@ class Problems:
         return len(self._unpruned)
 
     def refuse(self, path: Keys) -> None:
-        """Refuse what is at a path without a problem of its own."""
+        """Reject the value at a path without recording a problem."""
         self._unpruned.append(path)
         self._rejected.add(self._original_path(path))
         if len(self._unpruned) > _REFUSED_MAX or len(self._rejected) > _REFUSED_MAX:
@@ -291,7 +291,7 @@ def _removal_order(path: Keys) -> tuple[tuple[bool, str | int], ...]:
 
 
 def _parent_of(tree: Any, path: Keys) -> Any:
-    """Return what holds the value at a path, or None."""
+    """Return the mapping or list that contains a path, or None."""
     for part in path[:-1]:
         is_there = (isinstance(tree, Map) and part in tree) or (
             isinstance(tree, Seq) and isinstance(part, int) and part < len(tree)

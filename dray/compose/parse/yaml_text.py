@@ -149,7 +149,7 @@ def _explain_yaml_error(problem: str, lines: list[str], mark: Mark) -> tuple[str
         return "is a Markdown fence, not YAML", "remove the lines with ```"
     if "\xa0" in line + before:
         return "has a non-breaking space, which YAML takes for a letter", "type a normal one"
-    if any(each.lstrip(" ").startswith("\t") for each in (line, before)):
+    if any(text.lstrip(" ").startswith("\t") for text in (line, before)):
         return "is indented with a tab", "indent with spaces, not with tabs"
     place = mark[2] - 1
     if "cannot start any token" in problem and place < len(line):

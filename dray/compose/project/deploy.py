@@ -86,7 +86,7 @@ def mode(
     awaited_by: str = "",
     labelled: int | None = None,
 ) -> ServiceMode:
-    """Return how the tasks of a service are counted.
+    """Return a service's mode and replica count.
 
     Args:
         service: The service's entry.
@@ -147,7 +147,7 @@ def endpoint_mode(place: Place) -> EndpointMode:
 
 
 def placement(service: Place) -> Placement:
-    """Return where tasks may run."""
+    """Return a service's placement constraints and preferences."""
     place = service.at("deploy", "placement")
     constraints = [_constraint(item) for item in place.at("constraints").items()]
     spread = [_spread(item.at("spread")) for item in place.at("preferences").items()]
@@ -191,7 +191,7 @@ def _attribute(place: Place, key: str) -> str:
 
 
 def _attribute_hint(key: str) -> str:
-    """Return which attributes there are, the likely one first."""
+    """Return a hint for an unknown node attribute."""
     for beginning, meant in _MISSPELT.items():
         if key.lower().startswith(beginning):
             return f"did you mean {meant}{key[len(beginning) :]}?"

@@ -121,7 +121,7 @@ def _port(place: Place) -> PublishedPort | None:
 
 
 def _published(place: Place) -> tuple[int, int]:
-    """Return `8080` or `8000-8010` as first and last port; 0 where nothing is said."""
+    """Parse `8080` or `8000-8010` into first and last port; 0 where absent."""
     raw = place.text()
     if not raw:
         return 0, 0

@@ -29,7 +29,7 @@ _INT64_MAX: Final = 2**63 - 1  # int64 on the wire and in Docker's API
 
 
 class CanonicalView(Protocol):
-    """What the conversion needs of a canonical project.
+    """The parts of a canonical config that the conversion needs.
 
     Attributes:
         config: The normalised project: plain dicts, lists and scalars in Docker Compose's shape.
@@ -112,7 +112,7 @@ class Sheet:
         self.above_noted.update(path[:length] for length in range(len(path) + 1))
 
     def unread(self, value: object, path: Path = ()) -> Iterator[Path]:
-        """Yield every scalar's path below `path` that nobody has read."""
+        """Yield the path of every unread scalar below `path`."""
         if path in self.read or path in self.dropped:
             return
         if isinstance(value, dict):

@@ -110,7 +110,7 @@ def service_spec(
         rollback=update(place.at("deploy", "rollback_config"), is_rollback=True),
         endpoint_mode=endpoint_mode(place.at("deploy", "endpoint_mode")),
         ports=(*ports(place), *ingress.host_ports(place)),
-        depends_on=tuple(_dependency(*each) for each in place.at("depends_on").entries()),
+        depends_on=tuple(_dependency(*entry) for entry in place.at("depends_on").entries()),
         labels=place.at("deploy", "labels").pairs(),
         dray=replace(extensions, ingress=ingress.routes(place)),
     )
@@ -150,11 +150,14 @@ def _with_mac_address(
     if not attached:
         place.fault("the service is not on any network", "remove it")
         return attached
-    first = min(attached, key=lambda each: (-each.priority, each.network))
+    first = min(attached, key=lambda attachment: (-attachment.priority, attachment.network))
     if first.mac_address and first.mac_address != address:
         place.fault(f"its network {first.network} has {first.mac_address}", "keep one of them")
         return attached
-    return tuple(replace(each, mac_address=address) if each is first else each for each in attached)
+    return tuple(
+        replace(attachment, mac_address=address) if attachment is first else attachment
+        for attachment in attached
+    )
 
 
 def _dependency(name: str, place: Place) -> Dependency:

@@ -58,18 +58,18 @@ def compose_schema(available: frozenset[Executor] = AVAILABLE) -> Schema:
 
 
 def remark(row: Row, available: frozenset[Executor] = AVAILABLE) -> str:
-    """Return how a key is treated, as a sentence."""
+    """Describe a key's support status in a sentence."""
     if row.treatment is Treatment.MEANINGLESS:
         return f"Has no effect: {row.reason}."
     if row.treatment is Treatment.REFUSED:
         return f"Refused: {row.reason}; {row.instead}."
     missing = [executor.name for executor in row.executors if executor not in available]
-    said = row.reason if row.reason.endswith(".") else f"{row.reason}." if row.reason else ""
-    said = said[:1].upper() + said[1:]
+    text = row.reason if row.reason.endswith(".") else f"{row.reason}." if row.reason else ""
+    text = text[:1].upper() + text[1:]
     if missing:
-        return f"{said} Refused until there is: {', '.join(missing)}.".strip()
+        return f"{text} Refused until there is: {', '.join(missing)}.".strip()
     return (
-        f"{said} Carried out by: {', '.join(executor.name for executor in row.executors)}.".strip()
+        f"{text} Carried out by: {', '.join(executor.name for executor in row.executors)}.".strip()
     )
 
 
@@ -148,7 +148,7 @@ class _SchemaBuilder:
         return schema | ({"required": required} if required else {})
 
     def word(self, word: Word, path: Path) -> Schema:
-        """Return the schema of one word's value."""
+        """Return the schema of one `x-dray` key's value."""
         match word.kind:
             case Kind.FLAG:
                 return {"anyOf": [{"type": "boolean"}, dict(_VARIABLE)]}

@@ -13,7 +13,7 @@ NAME_PATTERN: Final = r"[a-zA-Z0-9._-]+"
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """What a value may be: scalars of some types, a list, a mapping, or several of these.
+    """The allowed types of a value: scalars, a list, a mapping, or a union of these.
 
     Attributes:
         scalars: Allowed scalar types: "text", "number", "integer", "boolean", "null".
@@ -29,7 +29,7 @@ class Kind:
         minimum: The least number; None: any.
         maximum: The greatest number; None: any.
         form: How the value is printed, see `dray.compose.canonical.shape`; empty: as it is.
-        always: Keys that are printed even if nothing was said, with an empty mapping.
+        always: Keys that are printed even when absent, as an empty mapping.
         keep: Whether the value is printed though it is zero, false or empty.
     """
 

@@ -116,14 +116,14 @@ class Finding:
 
     @property
     def ignored_message(self) -> str:
-        """What --allow-ignored says of a key that it goes without."""
+        """The warning for a key that --allow-ignored drops."""
         if self.missing:
             return f"is ignored: it needs {self._needed}"
         return f"is ignored: {self.row.reason}"
 
     @property
     def _needed(self) -> str:
-        return " and ".join(f"{each.name} ({each.value})" for each in self.missing)
+        return " and ".join(f"{executor.name} ({executor.value})" for executor in self.missing)
 
     @property
     def hint(self) -> str:
@@ -170,7 +170,7 @@ class _SupportChecker:
         self.available = available
 
     def below(self, value: object, path: Path, branch: _TrieNode) -> Iterator[Finding]:
-        """Yield what is found among the keys or items of a value."""
+        """Yield the findings among the keys or items of a value."""
         if isinstance(value, dict):
             for key, child in value.items():
                 yield from self.one(child, (*path, str(key)), branch)
@@ -179,7 +179,7 @@ class _SupportChecker:
                 yield from self.one(child, (*path, index), branch)
 
     def one(self, value: object, path: Path, around: _TrieNode) -> Iterator[Finding]:
-        """Yield what is found at one key and below it."""
+        """Yield the findings at and below one key."""
         step = path[-1]
         branch = around.below.get(_ITEM if isinstance(step, int) else step)
         if branch is None and isinstance(step, str):
@@ -202,24 +202,24 @@ class _SupportChecker:
                 return
             valued = valued if is_whole else None
         row = branch.row if valued is None else valued.row
-        found = None if row is None else self.judge(value, path, row)
-        if found is not None:
-            yield found
+        finding = None if row is None else self.judge(value, path, row)
+        if finding is not None:
+            yield finding
         elif branch.below and valued is None:
             yield from self.below(value, path, branch)
 
     def options(self, value: object, path: Path, rows: list[ValueRow]) -> tuple[Finding, ...]:
-        """Return what is found of single keys of a mapping, while the rest of it stays."""
+        """Return the findings for individual keys of a mapping whose other keys are accepted."""
         options = value if isinstance(value, dict) else {}
-        found = (
+        results = (
             self.judge(options[row.key], (*path, row.key), row.row)
             for row in rows
             if _matches_value_row(value, row)
         )
-        return tuple(each for each in found if each is not None)
+        return tuple(finding for finding in results if finding is not None)
 
     def judge(self, value: object, path: Path, row: Row) -> Finding | None:
-        """Return what is found of a key by its row; None when it is honoured."""
+        """Return the finding for a key by its row; None when it is supported."""
         missing: tuple[Executor, ...] = ()
         if row.treatment is Treatment.HONOURED:
             if self.available.issuperset(row.executors):
@@ -236,9 +236,9 @@ class _SupportChecker:
             return None in row.neutral or not row.path.endswith(_ANY)
         return any(
             value == f"{self.project}_{path[-2]}"
-            if each == DEFAULT_NAME
-            else _is_same_value(value, each)
-            for each in row.neutral
+            if neutral == DEFAULT_NAME
+            else _is_same_value(value, neutral)
+            for neutral in row.neutral
         )
 
 

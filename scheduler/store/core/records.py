@@ -151,7 +151,7 @@ class Promotion:
 
 @dataclass(frozen=True, slots=True)
 class ServiceUndo:
-    """What an apply replaced of one service.
+    """The previous state of one service that an apply changed.
 
     Attributes:
         service: Name of the service.

@@ -27,7 +27,7 @@ __all__ = ["UNHEALTHY", "Verdict", "refusal", "verdict"]
 
 
 class Verdict(enum.Enum):
-    """What is known about a request whose call failed."""
+    """The outcome of a request whose call failed."""
 
     NOT_DONE = 1  # never sent, or rejected unprocessed: safe to retry on any server
     LOST = 2  # connection lost or timed out: it may have been applied
@@ -62,7 +62,7 @@ _NO_SPACE_HINT: Final = (
 
 
 def verdict(code: grpc.StatusCode, details: str) -> Verdict:
-    """Return what is known about the request of a failed call."""
+    """Classify the outcome of a failed call."""
     if any(text in details for text in _NOT_APPLIED_MESSAGES):
         return Verdict.NOT_DONE
     return Verdict.LOST if code in _LOST_CODES else Verdict.REFUSED

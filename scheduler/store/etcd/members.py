@@ -85,7 +85,7 @@ class EtcdMember:
 
 
 def cluster_text(members: Sequence[EtcdMember], peer_url: str, name: str) -> str:
-    """Return what etcd's `initial-cluster` must say for the member that has a peer URL.
+    """Return etcd's `initial-cluster` value for the member with a peer URL.
 
     Args:
         members: All members: etcd refuses to start with one too few or too many.

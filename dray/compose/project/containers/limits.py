@@ -47,7 +47,7 @@ _MICROSECONDS_PER_S: Final = 1_000_000
 
 
 def limits(service: Place) -> ResourceLimits:
-    """Return what a container may use; `deploy.resources.limits` wins over the older keys."""
+    """Return a container's limits; `deploy.resources.limits` wins over the legacy keys."""
     newer = service.at("deploy", "resources", "limits")
     cpus = newer.at("cpus").maybe_cpus()
     memory = newer.at("memory").maybe_size()

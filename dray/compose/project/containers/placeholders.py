@@ -11,7 +11,7 @@ __all__ = ["with_placeholders"]
 
 
 def with_placeholders(project: ProjectSpec) -> ProjectSpec:
-    """Return a project whose containers say whether they have placeholders.
+    """Return a project with the `placeholders` flag set on containers that use them.
 
     Services without any keep the spec that they had in earlier releases, and run on any node.
     """

@@ -47,7 +47,7 @@ def _queue(place: Place) -> QueueTarget:
 
 
 def autoscale_by_labels(service: Place, extensions: ServiceExtensions) -> Autoscale | None:
-    """Return how a service is scaled by its labels, unless `x-dray` says it; None: not at all."""
+    """Return the autoscaling settings from `x-dray`, else from labels, else None."""
     if extensions.autoscale is not None or extensions.singleton or extensions.schedule:
         return extensions.autoscale
     labels = service.at("deploy", "labels")

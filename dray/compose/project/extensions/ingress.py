@@ -36,7 +36,7 @@ def route_places(service: Place) -> list[Place]:
 
     Invalid entries are skipped, as in `routes`.
     """
-    others = [each for each in service.at(UNCLOUD_KEY).items() if not _is_on_host(each)]
+    others = [item for item in service.at(UNCLOUD_KEY).items() if not _is_on_host(item)]
     sheet = service.sheet
     return [
         place
@@ -56,7 +56,7 @@ def routes(service: Place) -> tuple[IngressRoute, ...]:
 
 def host_ports(service: Place) -> tuple[PublishedPort, ...]:
     """Return the ports that `x-ports` publishes on the nodes that run the service."""
-    places = [each for each in service.at(UNCLOUD_KEY).items() if _is_on_host(each)]
+    places = [item for item in service.at(UNCLOUD_KEY).items() if _is_on_host(item)]
     parsed = [_host_port(place) for place in places]
     return tuple(port for port in parsed if port is not None)
 
@@ -75,7 +75,7 @@ def _route(place: Place) -> IngressRoute | None:
         place.at("path").text().rstrip("/"),
         _SCHEMES[place.at("scheme").text()],
         place.at("certificate").text(),
-        tuple(each.lower() for each in place.at("redirect_from").texts()),
+        tuple(host.lower() for host in place.at("redirect_from").texts()),
         place.at("strip_path").flag(),
         place.at("users").pairs(),
         place.at("headers").pairs(),
@@ -110,7 +110,7 @@ def _host_port(place: Place) -> PublishedPort | None:
     match = _PUBLISHED.fullmatch(text.removesuffix(_ON_HOST))
     if (
         match is None
-        or not all(1 <= int(match[each]) <= _PORT_MAX for each in ("published", "port"))
+        or not all(1 <= int(match[group]) <= _PORT_MAX for group in ("published", "port"))
         or not is_address(match["ip"] or "0.0.0.0")  # noqa: S104 - checked, not bound
     ):
         _refuse(place, f"{text!r} is not a port of a node", "write it as 53:5353/udp@host")

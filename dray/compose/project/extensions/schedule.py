@@ -90,7 +90,7 @@ def told_timing(place: Place) -> Timing:
 
 
 def labelled_timing(service: Place) -> Timing:
-    """Return what the labels of swarm-cronjob in `deploy.labels` say."""
+    """Convert the swarm-cronjob labels in `deploy.labels`."""
     place = service.at("deploy", "labels")
     labels = dict(place.pairs()) if place.is_given else {}
     if not _flag(place, labels, "enable"):

@@ -72,7 +72,7 @@ class ProjectExtensions:
 
 
 def project_extensions(place: Place) -> ProjectExtensions:
-    """Return what `x-dray` at the top of the file says."""
+    """Convert the top-level `x-dray` section."""
     place.mark()
     if not check(place, PROJECT_WORDS):
         return ProjectExtensions()
@@ -141,7 +141,7 @@ def reservations(service: Place, told: ResourceReservations) -> ResourceReservat
 
 
 def wants_engine_socket(service: Place) -> bool:
-    """Return whether Docker's socket is to be that of the node's engine.
+    """Return whether the service asks for the node's Docker socket instead of the cluster's.
 
     Call it after `service_extensions`, which validates the keys.
     """

@@ -54,7 +54,7 @@ def with_jobs(place: Place, service: ServiceSpec) -> tuple[ServiceSpec, ...]:
     jobs: list[ServiceSpec] = []
     for number, step in enumerate(steps.items(), start=1):
         step.at("per_replica").mark()
-        before = [replace(each, restart=False) for each in service.depends_on]
+        before = [replace(dependency, restart=False) for dependency in service.depends_on]
         before += [_completion_dependency(job) for job in jobs]
         jobs.append(_job(step, service, number, before))
     if not jobs:
@@ -74,7 +74,7 @@ def _completion_dependency(job: ServiceSpec) -> Dependency:
 
 
 def _sorted(dependencies: tuple[Dependency, ...]) -> tuple[Dependency, ...]:
-    return tuple(sorted(dependencies, key=lambda each: each.service))
+    return tuple(sorted(dependencies, key=lambda dependency: dependency.service))
 
 
 def _job(step: Place, service: ServiceSpec, number: int, before: list[Dependency]) -> ServiceSpec:
@@ -117,7 +117,8 @@ def _container(step: Place, base: ContainerSpec) -> ContainerSpec:
     reference = step.at("image").text()
     is_same = reference in ("", base.image.reference)
     variables = {
-        each.name: each for each in (*base.environment, *environment(step.at("environment")))
+        variable.name: variable
+        for variable in (*base.environment, *environment(step.at("environment")))
     }
     return ContainerSpec(
         base.image if is_same else ImageOptions(reference, base.image.platform),

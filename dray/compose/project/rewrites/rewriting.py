@@ -63,9 +63,9 @@ def rewritten(config: Mapping[str, Any]) -> Rewritten:
         for name, service in services.items()
     }
     if project.has_bridge or bridges:
-        own = {"name": f"{project.name}_{_BRIDGE}"}
-        networks = {project.bridge: own, **_mapping(config.get("networks"))}
-        result.config["networks"] = networks | dict.fromkeys(bridges, own)
+        bridge_network = {"name": f"{project.name}_{_BRIDGE}"}
+        networks = {project.bridge: bridge_network, **_mapping(config.get("networks"))}
+        result.config["networks"] = networks | dict.fromkeys(bridges, bridge_network)
     if project.joined:
         result.config["networks"] = project.joined | _mapping(result.config.get("networks"))
     return result
