@@ -1,4 +1,4 @@
-"""Copies files between this machine and containers or volumes, as tar archives."""
+"""Copies files between the local file system and containers or volumes, as tar archives."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ async def copy_in(client: Client, source: str, options: CopyOptions) -> int:
 
     Args:
         client: The cluster.
-        source: A path here; of a folder that ends in `/.`, what is in it.
+        source: A path here; of a directory that ends in `/.`, what is in it.
         options: Where to; `follow_links` is about the source.
 
     Returns:
@@ -254,9 +254,9 @@ def unpack(file: IO[bytes], place: Path, *, keep_owner: bool, name: str = "") ->
 
     Args:
         file: The archive.
-        place: An existing folder to put it into, or the new name of what is unpacked.
+        place: An existing directory to put it into, or the new name of what is unpacked.
         keep_owner: Keep owner and group, as root.
-        name: Its name in an existing folder; empty: the one in the archive.
+        name: Its name in an existing directory; empty: the one in the archive.
 
     Raises:
         FailedPrecondition: A directory would replace a file or the reverse; nothing is written.

@@ -33,7 +33,7 @@ class UsageError(InvalidRequest):
 
 
 def exit_code_of(error: DrayError) -> ExitCode:
-    """Return the status that a failure ends the command with."""
+    """Return the exit status for an error."""
     if isinstance(error, UsageError):
         return ExitCode.USAGE
     if error.code is ErrorCode.DEADLINE_EXCEEDED:

@@ -32,7 +32,7 @@ async def start_process(
     """Start a process that exits with this one and does not receive Ctrl-C.
 
     Args:
-        name: What people call it.
+        name: Its name in messages.
         command: Its command line.
         log: File that its output is added to.
         files: Open files that it gets, under the same numbers.
@@ -108,6 +108,6 @@ def _open_log(path: Path) -> BinaryIO:
 
 
 def _with_parent_death_signal(command: Sequence[str]) -> Sequence[str]:
-    """Return a command whose process the kernel ends when this one is killed."""
+    """Wrap a command so that the kernel sends it SIGTERM when this process dies."""
     setpriv = shutil.which("setpriv")
     return (setpriv, "--pdeathsig", "TERM", "--", *command) if setpriv else command

@@ -65,7 +65,7 @@ class FollowedRun:
                 for notice in reply.notices:
                     if notice.node_id is not None:
                         self._context.warn(notice.message)
-        except DrayError as error:  # how it ended matters more
+        except DrayError as error:  # the exit code matters more
             self._context.warn(f"the last lines may be missing: {error}")
 
     async def _catch_up(self) -> None:
@@ -86,7 +86,7 @@ class FollowedRun:
         return await self._watch(SlotState.RUNNING)
 
     async def _watch(self, awaited: SlotState | None = None) -> bool:
-        """Wait for a state, or for the end of the run; say meanwhile why it does not begin."""
+        """Wait for a state or the end of the run, showing meanwhile why it has not started."""
         kinds = (WatchKind.SERVICE, WatchKind.TASK)
         exists = False
         with StatusLine(self._context.err) as status:

@@ -50,7 +50,7 @@ _IN_FILE: Final = _VARIABLES.keys() - {"context"}  # the current context is name
 
 
 class OutputFormat(enum.Enum):
-    """How results are written."""
+    """The output format of results."""
 
     TABLE = "table"
     """For people; the layout may change."""
@@ -65,16 +65,16 @@ class CliSettings:
     """The settings of one command.
 
     Attributes:
-        hosts: Schedulers to talk to, tried in turn; any serves the whole API.
-        output_format: How results are written: table, json or yaml; None: what suits the command.
-        is_color: Whether output may have colours where it goes to a terminal.
-        insecure: Whether other machines may be talked to without TLS.
-        tls_cert: Certificate to show (PEM). With the next two, or none of them.
+        hosts: The schedulers to connect to, tried in order; any of them serves the whole API.
+        output_format: Table, JSON or YAML; None for the command's default.
+        is_color: Whether output to a terminal may use colours.
+        insecure: Whether connections to other hosts may go without TLS.
+        tls_cert: The client certificate (PEM). Set together with the next two, or none of them.
         tls_key: Its private key (PEM).
-        tls_ca: Authority of the schedulers' certificates (PEM).
-        context: Access to a cluster, as `dray login` saved it.
-        problem: Why the context cannot be used. For the commands that talk to a cluster; with the
-            others it can be mended.
+        tls_ca: The CA of the schedulers' certificates (PEM).
+        context: The saved context in use, from `dray login`.
+        problem: Why the context cannot be used. Only commands that connect raise it, so that the
+            others can be used to fix it.
         environment: The whole environment, for the interpolation of Compose files.
     """
 
@@ -137,12 +137,12 @@ class CliSettings:
 def _context(
     asked: Mapping[str, tuple[Any, str]], told: Mapping[str, tuple[Any, str]], contexts: Contexts
 ) -> tuple[SavedContext | None, UsageError | None]:
-    """Return the context that counts, or why it cannot be read; neither: none does.
+    """Return the context that applies, or the error from reading it; neither if none applies.
 
     Args:
-        asked: What flags say.
-        told: What variables say.
-        contexts: Those of this person.
+        asked: The values of the flags.
+        told: The values of the environment variables.
+        contexts: The user's saved contexts.
     """
     name = asked.get("context")
     if name is None and any(each in told for each in _TLS):
@@ -231,7 +231,7 @@ def _path(given: tuple[Any, str] | None) -> Path | None:
 
 
 def _file_values(environ: Mapping[str, str]) -> dict[str, tuple[Any, str]]:
-    """Return what the file sets, with the file's path; nothing when there is no file."""
+    """Return the config file's values, each with the file's path; empty if there is no file."""
     path = Path(environ.get("DRAY_CONFIG") or config_folder(environ) / "cli.toml")
     try:
         with path.open("rb") as file:

@@ -86,7 +86,7 @@ class Contexts:
         """Check that a context could be saved, without writing anything.
 
         Raises:
-            FailedPrecondition: The message names the folder.
+            FailedPrecondition: The message names the directory.
         """
         ancestor = self._contexts_directory
         while not ancestor.exists() and ancestor != ancestor.parent:

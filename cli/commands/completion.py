@@ -135,7 +135,7 @@ def _long_options(text: str) -> list[str]:
 
 
 def _case_pattern(words: tuple[str, ...]) -> str:
-    """Return the pattern of a verb and its action, or of a verb and whatever follows it."""
+    """Return the pattern of a command and its action, or of a command and whatever follows it."""
     return f"'{' '.join(words)}'" if len(words) > 1 else f"'{words[0]} '*"
 
 

@@ -73,7 +73,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     result = asyncio.run(readdressing.run(host, given.advertise, is_alone=given.alone))
     _update_contexts(result, context)
     print(f"{result.name} is in the cluster at {result.address}", file=context.out)
-    if result.schedulers == (HostPort(result.address, API_PORT),):  # the only manager that answers
+    if result.schedulers == (HostPort(result.address, API_PORT),):  # the only manager that responds
         print(f"run on every other machine: dray readdress {result.address}", file=context.out)
     return ExitCode.CONVERGED
 

@@ -113,7 +113,7 @@ async def _run_service(given: argparse.Namespace, context: Context) -> int:
         except asyncio.CancelledError:
             created = await creating  # or the run would continue with nobody knowing its name
             context.warn(f"stopping {created.run}")
-            with contextlib.suppress(DrayError):  # it is over
+            with contextlib.suppress(DrayError):  # already finished
                 await client.stop_run(name.project, created.run)
             raise
         if followed.is_silent and given.command and sys.stdin.isatty():
@@ -139,7 +139,7 @@ async def _run_interactive(
     try:
         return await attached(client, start)
     finally:
-        with contextlib.suppress(NotFound):  # it is over: somebody else ended it
+        with contextlib.suppress(NotFound):  # already stopped by someone else
             await client.stop_run(project, name)
 
 

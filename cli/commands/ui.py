@@ -123,7 +123,7 @@ async def _show_while_importing(
     """Show the cluster's state while the slower import of Textual is running.
 
     Raises:
-        DrayError: Nobody answers.
+        DrayError: No scheduler responds.
     """
     opening.draw()
     with suppress(TimeoutError):  # the import would slow the first picture down

@@ -359,11 +359,11 @@ async def _remove(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _confirm(given: argparse.Namespace, context: Context, question: str) -> None:
-    """Ask before data is lost.
+    """Ask for confirmation before data is lost.
 
     Raises:
-        UsageError: Nobody can be asked.
-        FailedPrecondition: The answer was no.
+        UsageError: There is no terminal, and `--yes` was not given.
+        FailedPrecondition: The user declined.
     """
     import sys
 

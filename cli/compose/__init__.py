@@ -1,1 +1,1 @@
-"""Files, images and data of `docker compose` on this machine, for `dray up` and its like."""
+"""Prepares a local Compose project for deployment: its files, images and bind mounts."""

@@ -178,7 +178,7 @@ def must_build(
     Args:
         builds: What the file builds.
         services: The canonical services.
-        present: References that this machine's Docker has.
+        present: References that this host's Docker has.
         is_forced: `--build`.
     """
     return [

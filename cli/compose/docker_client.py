@@ -49,10 +49,10 @@ class LocalImage:
 
 
 def local_images(references: Iterable[str]) -> dict[str, LocalImage]:
-    """Return those images that this machine's Docker has.
+    """Inspect the given references, and return those that exist locally.
 
     Raises:
-        FailedPrecondition: There is no docker command, or its engine does not answer.
+        FailedPrecondition: There is no docker command, or its engine does not respond.
     """
     images = {}
     for reference in references:
@@ -102,12 +102,12 @@ def build(command: BuildCommand, err: TextIO, environment: Mapping[str, str]) ->
     """Build one image.
 
     Args:
-        command: The call.
-        err: Gets what Docker says.
-        environment: Of the docker command.
+        command: The build command.
+        err: Receives Docker's output.
+        environment: The docker command's environment.
 
     Raises:
-        FailedPrecondition: It failed; Docker has said why.
+        FailedPrecondition: The build failed; Docker has printed why.
     """
     print(f"building {command.image} for {command.service}", file=err, flush=True)
     what = f"building {command.image}"
@@ -115,10 +115,10 @@ def build(command: BuildCommand, err: TextIO, environment: Mapping[str, str]) ->
 
 
 def push(reference: str, err: TextIO) -> None:
-    """Push an image to the registry that its name says.
+    """Push an image to the registry in its name.
 
     Raises:
-        FailedPrecondition: It failed; Docker has said why.
+        FailedPrecondition: The push failed; Docker has printed why.
     """
     print(f"pushing {reference}", file=err, flush=True)
     _run(("docker", "push", "--quiet", reference), f"pushing {reference}", err)
@@ -173,7 +173,7 @@ def compose_volumes(project: str) -> frozenset[str]:
 
 
 def has_docker() -> bool:
-    """Return whether this machine has the docker command."""
+    """Return whether this host has the docker command."""
     return shutil.which("docker") is not None
 
 

@@ -1,7 +1,8 @@
 """Finds the Compose files that a command line means, by the rules of `docker compose`. Pure.
 
 Files named by `-f` come first, then `$COMPOSE_FILE`, which `.env` may hold as well, then the first
-of the usual names in the project's folder or the nearest folder above it, with its override file.
+of the usual names in the project's directory or the nearest directory above it, with its override
+file.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def load_request(
     folder: str,
     files: FileSystem,
 ) -> LoadRequest:
-    """Return what to load.
+    """Build the Compose loader's request from the flags and the environment.
 
     Args:
         given: The flags of `dray.cli.command_line.arguments.add_compose`.
@@ -87,7 +88,7 @@ def _with_env_files(
         is_file = files.exists(absolute_path) and not files.exists(f"{absolute_path}/.")
         content = files.read(absolute_path, ENV_BYTES_MAX) if is_file else None
         if content is None or len(content) > ENV_BYTES_MAX:
-            continue  # the loader says what is wrong with it
+            continue  # the loader reports the problem
         try:
             parse_env(content, added, environment.get)
         except BadEnvFile as error:

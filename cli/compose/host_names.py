@@ -59,7 +59,7 @@ def astray(found: Addresses, machines: Collection[str]) -> Iterator[tuple[str, s
 
 
 def _resolve_all(hosts: Iterable[str]) -> Addresses:
-    """Look names up with the machine's resolver; none is waited for beyond `WITHIN_S`."""
+    """Look names up with the host's resolver; none is waited for beyond `WITHIN_S`."""
     found: dict[str, frozenset[str]] = {}
 
     def look_up(host: str) -> None:

@@ -1,7 +1,7 @@
-"""Pins the images of a project to digests, so that all tasks of a revision run one image.
+"""Pins the images of a project to digests, so that all tasks of a revision run the same image.
 
-Nodes do the lookups: they reach the registries and may have logins that this machine lacks. A pin
-is only made of a digest that the registry confirms to the project, because a pin also entitles the
+Nodes do the lookups: they can reach the registries, and may have logins that the client lacks. Only
+a digest that the registry confirms for the project is pinned, because a pin also entitles the
 project to copy the image between nodes.
 """
 
@@ -204,7 +204,7 @@ class _EvidenceCollector:
     async def _ask_registries(
         self, nodes: Sequence[str], references: Iterable[str]
     ) -> dict[str, ImageInfo]:
-        """Return what registries say, by reference; what one node fails at, the next one tries."""
+        """Look references up in their registries; if one node fails, the next one tries."""
         lookups = [
             ImageLookup(reference, auth=self._credentials.get(registry_of(reference), b""))
             for reference in sorted(references)

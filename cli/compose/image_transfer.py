@@ -40,7 +40,7 @@ def to_send(builds: tuple[Build, ...], images: Mapping[str, LocalImage]) -> dict
 
     Args:
         builds: What the file builds.
-        images: Those of them that this machine has, by reference.
+        images: Those of them that this host has, by reference.
     """
     found = {build.image: images[build.image] for build in builds if build.image in images}
     return {
@@ -175,7 +175,7 @@ async def _empty_archive() -> AsyncGenerator[bytes, None]:
 
 
 async def _docker_save(reference: str) -> AsyncGenerator[bytes, None]:
-    """Yield the archive of an image of this machine's engine."""
+    """Yield the archive of an image of this host's engine."""
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
         "docker", "save", reference, stdout=pipe, stderr=pipe, limit=PIECE_BYTES

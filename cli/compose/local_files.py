@@ -1,4 +1,4 @@
-"""Reads the files and directories of this machine that services mount."""
+"""Reads the local files and directories that services bind-mount, so that they can be copied."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class _NotCopyable(Exception):
 
 
 def read_source(path: str) -> Source:
-    """Return what a bind mount's source is on this machine, with its files if they fit a copy."""
+    """Inspect a bind mount's local source, and read its files if they are small enough to copy."""
     try:
         mode = os.stat(path).st_mode
     except (FileNotFoundError, NotADirectoryError):

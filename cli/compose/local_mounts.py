@@ -1,10 +1,10 @@
-"""Replaces bind mounts of this machine's files by configs and secrets, which travel with a project.
+"""Replaces bind mounts of local files with configs and secrets, which the cluster distributes.
 
 `./nginx.conf:/etc/nginx/nginx.conf` names a file beside the Compose file, which nodes do not have.
-Its copy is a config, or a secret if not everybody may read the file. A copy is never writable, so
-nothing is written that the next task would miss. `mount_plan` decides which mounts are copied.
+Its copy is a config, or a secret if the file is not world-readable. A copy is never writable, so no
+write can be lost when the task is replaced. `mount_plan` decides which mounts are copied.
 
-Pure but for what is read through the given function.
+Pure, except for reads through the given function.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class LocalFile:
 
 
 class SourceKind(enum.Enum):
-    """What the source of a bind mount is on this machine; links are followed."""
+    """The type of a bind mount's local source; links are followed."""
 
     MISSING = enum.auto()
     EMPTY_DIRECTORY = enum.auto()
@@ -72,12 +72,12 @@ class SourceKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """The source of a bind mount on this machine.
+    """The source of a bind mount on this host.
 
     Attributes:
         kind: What it is.
-        files: Its files by relative path, which is empty for a file that is mounted itself.
-            None: it cannot be copied.
+        files: Its files by relative path, which is empty for a file that is mounted itself. None:
+            it cannot be copied.
         obstacle: Why not, as the end of a sentence that begins with its path.
     """
 
@@ -92,7 +92,7 @@ class Source:
 
 
 class LocalFiles:
-    """The paths that a project means on this machine, and not on each node."""
+    """Recognizes and reads a project's bind mount sources that are local, not per-node, paths."""
 
     def __init__(
         self, folder: str, read: Callable[[str], Source], sources: Collection[str] = ()
@@ -102,7 +102,7 @@ class LocalFiles:
         Args:
             folder: Its absolute path.
             read: Returns what a path is; called once for each path.
-            sources: Sources that were written relative to this machine, wherever they are.
+            sources: Sources that were written relative to this host, wherever they are.
         """
         self.folder = folder.rstrip("/") or "/"
         self.read = functools.cache(read)
@@ -113,7 +113,7 @@ class LocalFiles:
         return f"{posixpath.normpath(path)}/".startswith(posixpath.join(self.folder, ""))
 
     def is_local(self, mount: Mount) -> bool:
-        """Return whether a mount means a path of this machine."""
+        """Return whether a mount's source is a local path."""
         if mount.kind is not MountKind.BIND:
             return False
         is_relative = mount.source in self._sources
@@ -128,7 +128,7 @@ class LocalFiles:
         return posixpath.relpath(path, self.folder) if self.holds(path) else path
 
     def key(self, path: str) -> str:
-        """Return what a copied file is called among the project's configs or secrets."""
+        """Return the config or secret key for a copied file."""
         name = re.sub(r"[^a-zA-Z0-9._-]", "-", posixpath.basename(path))[:40]
         relative = posixpath.relpath(path, self.folder).encode(errors="surrogateescape")
         return f"{name}-{sha256(relative).hexdigest()[:8]}"

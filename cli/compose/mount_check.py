@@ -1,4 +1,4 @@
-"""Asks the cluster what `mount_plan` needs, and applies the plan to a project."""
+"""Fetches the cluster facts that `mount_plan` needs, and applies its bind mount plan."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ __all__ = ["cluster_facts", "resolve_mounts"]
 def resolve_mounts(
     context: Context, loaded: Loaded, folder: str, services: frozenset[str], *, is_recreated: bool
 ) -> Loaded:
-    """Return the project with copies of this machine's files, or with refusals of its mounts.
+    """Return the project with copies of this host's files, or with refusals of its mounts.
 
     Args:
         context: The cluster, and where notes go.
@@ -75,16 +75,16 @@ def cluster_facts(
     *,
     is_direct: bool,
 ) -> ClusterFacts:
-    """Return the facts of a cluster, as seen from this machine.
+    """Return the facts of a cluster, as seen from this host.
 
-    A node is this machine if it has the same kernel and network. The kernel alone is shared with
+    A node is this host if it has the same kernel and network. The kernel alone is shared with
     containers, such as those of a CI runner, whose files the node does not see.
 
     Args:
         nodes: All nodes.
         deployed: The project as the cluster has it.
-        boot_id: Of this machine's kernel; empty: unknown.
-        addresses: This machine's IP addresses.
+        boot_id: Of this host's kernel; empty: unknown.
+        addresses: This host's IP addresses.
         is_direct: The cluster is reached on a loopback address, which may be an SSH tunnel too.
     """
     connected = [node.info for node in nodes if node.info is not None and node.info.boot_id]

@@ -1,11 +1,11 @@
-"""Decides for each bind mount of this machine's paths: it is copied, it stays, or it is refused.
+"""Decides whether each bind mount of a local path is copied to the nodes, kept, or refused.
 
-A bind mount that stays is the path on the task's node, and Docker creates an empty directory where
-a node lacks it. So a mount stays only if that is what the user has here, if the service runs on
-this machine, or if the cluster mounts it already: then the node may hold data that containers
-wrote, and no copy may take its place.
+A kept bind mount refers to the path on the task's node, and Docker creates an empty directory if
+the node lacks it. So a mount is kept only if the local source is empty too, if the service runs on
+this host, or if the mount is already deployed: then the node may hold data that containers wrote,
+which no copy may replace.
 
-Pure but for what `LocalFiles` reads.
+Pure, except for the reads of `LocalFiles`.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ _PATHS_LISTED_MAX: Final = 5  # paths in one message
 
 @dataclass(frozen=True, slots=True)
 class ClusterFacts:
-    """What the plan needs to know of the cluster.
+    """The facts about the cluster that the plan depends on.
 
     Attributes:
         deployed: The project as the cluster has it; None: it is new.
-        own_node: Name, id and address of the node that this machine is; empty: it is none.
+        own_node: Name, id and address of the node that this host is; empty: it is none.
         has_one_node: The cluster has at most one node.
-        is_local: The cluster is this machine alone, as with `dray dev`: files are not copied.
+        is_local: The cluster is this host alone, as with `dray dev`: files are not copied.
     """
 
     deployed: ProjectSpec | None = None
@@ -52,7 +52,7 @@ class ClusterFacts:
 
 @dataclass(slots=True)
 class MountPlan:
-    """What becomes of a project's local bind mounts.
+    """The decisions for a project's local bind mounts.
 
     Attributes:
         copied: Mounts that travel as read-only copies, as (service, target).
@@ -83,12 +83,12 @@ def plan_mounts(
     is_recreated: bool = False,
     services: frozenset[str] | None = None,
 ) -> MountPlan:
-    """Return what becomes of the bind mounts that mean paths of this machine.
+    """Decide for each local bind mount whether it is copied, kept or refused.
 
     Args:
         project: The whole project.
         config: Its canonical config, for positions.
-        files: This machine's paths.
+        files: This host's paths.
         cluster: What is known of the cluster.
         is_recreated: All tasks are replaced anyway, so deployed read-only mounts may be copied.
         services: Only these get notes and refusals; None: all.
@@ -201,7 +201,7 @@ class _Planner:
         return None
 
     def find_note(self, bind: _Bind) -> str:
-        """Return what the user should know of a mount that stays; empty: nothing."""
+        """Return a warning about a mount that is kept; empty if none is needed."""
         if self._runs_here(bind.service) or not _creates_source(bind.mount):
             return ""
         source = self._files.read(bind.mount.source)

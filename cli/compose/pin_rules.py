@@ -14,7 +14,7 @@ __all__ = ["Evidence", "Need", "Outcome", "decide", "lookups_for", "need_of", "s
 
 
 class Need(enum.Enum):
-    """What has to be found out about the image of a service."""
+    """The kind of lookup that a service's image needs."""
 
     NOTHING = 1
     """It keeps its pin, or gets none."""
@@ -28,7 +28,7 @@ class Need(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Evidence:
-    """What is known of the image of one service.
+    """The lookup results for one service's image.
 
     Attributes:
         on_nodes: What its tag means on each node that responded.
@@ -69,7 +69,7 @@ def _has_same_tag(service: ServiceSpec, stored: ServiceSpec | None) -> bool:
 
 
 def need_of(service: ServiceSpec, stored: ServiceSpec | None, pull: str, now_unix_s: float) -> Need:
-    """Return what has to be found out.
+    """Return the kind of lookup that a service's image needs.
 
     Args:
         service: As the file has it.

@@ -59,7 +59,7 @@ async def fetch_first(
 
     Args:
         client: The cluster.
-        context: Is told what is pulled, and what could not be.
+        context: Receives messages about what is pulled, and what could not be.
         project: What is about to be applied.
         credentials: Entries of Docker's `auths` as JSON, by registry.
 
@@ -149,7 +149,7 @@ class _PullBatch:
         self._progress = shown
         self._project = project
         self._pending = wanted
-        self._unanswered = set(nodes)  # have not said yet whether there is something to fetch
+        self._unanswered = set(nodes)  # have not responded yet
         self._nodes = nodes
         self._pulling: set[str] = set()
         self._refusals: list[str] = []

@@ -15,7 +15,7 @@ __all__ = ["scaled", "select"]
 def select(
     project: ProjectSpec, names: Sequence[str], *, with_dependencies: bool = True
 ) -> ProjectSpec:
-    """Return a project with only the named services and, unless told not to, all they depend on.
+    """Return a project with only the named services and, by default, all they depend on.
 
     The steps of their `pre_start` are always part of them.
 

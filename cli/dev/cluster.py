@@ -67,7 +67,7 @@ class DevSettings:
 
 
 class DevCluster:
-    """etcd, one scheduler and one node of this machine: the same programs as in any cluster."""
+    """etcd, one scheduler and one node of this host: the same programs as in any cluster."""
 
     def __init__(self, settings: DevSettings, say: Callable[[str], None]) -> None:
         """Prepare the cluster without starting it; `say` receives progress messages."""
@@ -82,8 +82,8 @@ class DevCluster:
         Containers keep running: the node daemon leaves them, and the next one adopts them.
 
         Raises:
-            FailedPrecondition: Something is missing on this machine, or did not come up; the
-                message says what and why. Nothing runs any more.
+            FailedPrecondition: Something is missing on this host, or did not come up; the message
+                says what and why. Nothing runs any more.
         """
         lock = await asyncio.to_thread(self._prepare)
         children = Children(self._logs, self._report, random.Random())
@@ -116,7 +116,7 @@ class DevCluster:
         return _lock(self._settings.data)
 
     async def _wait_for_free_ports(self) -> None:
-        """Wait until what a killed `dray dev` left has ended; its ports would pass for ours."""
+        """Wait until leftovers of a killed `dray dev` free the ports; they would look ready."""
         settings = self._settings
         ports = (settings.etcd_port, settings.etcd_port + 1, settings.api_port)
         for port in (*ports, settings.metrics_port, settings.metrics_port + 1):
@@ -229,5 +229,5 @@ def _port_probe(port: int) -> Callable[[], Awaitable[bool]]:
 
 
 def node_name(hostname: str) -> str:
-    """Return a machine's host name as the name of a node, which is a DNS label."""
+    """Return a host's host name as the name of a node, which is a DNS label."""
     return dns_label(re.sub(r"\..*", "", hostname)) or "dev"

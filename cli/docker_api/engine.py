@@ -128,7 +128,7 @@ class Engine:
             Whether the client's connection can have another request.
 
         Raises:
-            Unavailable: The engine does not answer.
+            Unavailable: The engine does not respond.
             OSError: The client or the engine has gone.
         """
         from_engine, to_engine = await self._connect()
@@ -162,8 +162,8 @@ class Engine:
         """Send a request and return the engine's response; a body is JSON or a tar archive.
 
         Raises:
-            Unavailable: It does not answer.
-            PeerMisbehaved: Its answer is too long, or no HTTP.
+            Unavailable: It does not respond.
+            PeerMisbehaved: Its response is too long, or no HTTP.
         """
         content = bytearray()
         async with self._open_request(method, uri, headers or {}, body) as (response, pieces):
@@ -181,7 +181,7 @@ class Engine:
 
         Raises:
             InvalidRequest: The engine refuses.
-            Unavailable: It does not answer.
+            Unavailable: It does not respond.
         """
         rest = b""
         async with self._open_request("GET", uri, {}) as (response, pieces):

@@ -13,7 +13,7 @@ __all__ = ["HEAD_BYTES_MAX", "PIECE_BYTES", "Incoming"]
 
 PIECE_BYTES: Final = 65_536  # per read, so that a slow reader applies backpressure
 HEAD_BYTES_MAX: Final = 1_048_576  # as the engine's; `docker build` sends all credentials in it
-_BODY_BYTES_MAX: Final = 16_777_216  # of a request that the cluster answers
+_BODY_BYTES_MAX: Final = 16_777_216  # of a request that the cluster serves
 
 
 class Incoming:

@@ -45,11 +45,11 @@ class Peers:
         self._task_by_container: dict[str, str] = {}
 
     async def task_of(self, connection: socket.socket) -> TaskId | None:
-        """Return the task that has connected; None: somebody else on the machine.
+        """Return the task that opened a connection; None for any other process on the host.
 
         Raises:
-            PermissionDenied: The process has gone, so nobody knows whose it was.
-            Unavailable: The engine does not answer.
+            PermissionDenied: The process has exited, so it cannot be identified.
+            Unavailable: The engine does not respond.
         """
         credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
         process_id = _UCRED.unpack(credentials)[0]

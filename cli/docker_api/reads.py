@@ -84,7 +84,7 @@ class Reads:
                 return Reply(reply.body, reply.status)
             about = reply.json()
         try:
-            # The engine's machine is the node of its name, if it is one.
+            # The local node, if there is one, is named after the engine's host.
             self._local_node_name = dns_label(about.get("Name", "").partition(".")[0])
             swarm = await self._swarm(self._local_node_name)
         except DrayError as error:
@@ -280,7 +280,7 @@ class Reads:
     # --- networks, secrets and configs ---
 
     async def networks(self, target: Target) -> Answer:
-        """List the cluster's networks, then this machine's own."""
+        """List the cluster's networks, then this host's own."""
         filters = parse_filters(target.value("filters"))
         if "swarm" not in filters.get("scope", ("swarm",)):
             return None
@@ -322,7 +322,7 @@ class Reads:
             return None
 
     async def _networks(self) -> list[Entry]:
-        """Return the cluster's networks; none while it does not tell: the machine's are told."""
+        """Return the cluster's networks; none if it is unavailable, so local ones still work."""
         try:
             async with asyncio.timeout(_NETWORKS_TIMEOUT_S), self._cluster.client() as client:
                 record = await self._cluster.record(client)

@@ -94,7 +94,7 @@ class DockerApi:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nobody is connected."""
+        """Whether no client is connected."""
         return not self._connection_tasks
 
     async def end(self) -> None:
@@ -142,7 +142,7 @@ class DockerApi:
     async def _serve_request(
         self, request: Incoming, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> bool:
-        """Answer a request; return whether the connection may have another one."""
+        """Serve a request; return whether the connection may have another one."""
         target = target_of(request.method, request.uri)
         try:
             if self._is_read_only and not _is_read_request(request):
@@ -169,7 +169,7 @@ class DockerApi:
 async def refuse(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, error: DrayError
 ) -> None:
-    """Answer the first request of a connection with an error, and close it."""
+    """Respond to a connection's first request with an error, and close it."""
     try:
         with contextlib.suppress(OSError, h11.RemoteProtocolError):
             if request := await Incoming.read(reader, b""):

@@ -144,7 +144,7 @@ class Writes:
         *,
         is_forced: bool = False,
     ) -> bool:
-        """Apply a service; return whether nobody else changed its project meanwhile."""
+        """Apply a service; return False if its project was changed concurrently."""
         image = wanted.service.task.container.image.reference
         await self._check_schedulers(client)
         try:
@@ -189,7 +189,7 @@ class Writes:
         return await self._remove_entry(target.name, NetworkSpec) if is_ours else None
 
     async def connect_network(self, target: Target, _: bytes, __: str) -> Answer:
-        """Refuse to attach a container of this machine to a network of the cluster."""
+        """Refuse to attach a container of this host to a network of the cluster."""
         if await self._reads.find_network(target.name) is None:
             return None
         raise Unimplemented("only services can be attached to networks of the cluster")

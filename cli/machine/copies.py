@@ -25,7 +25,7 @@ async def find_original(layout: Layout) -> str:
 
 
 async def refuse_copy(layout: Layout) -> None:
-    """Refuse to go on if this host is a copy.
+    """Refuse to continue if this host is a clone.
 
     Raises:
         FailedPrecondition: It is one.

@@ -35,7 +35,7 @@ class Former:
 
 
 def former_node(layout: Layout) -> Former | None:
-    """Return this machine's node; None: it has none, or the cluster issued its certificate.
+    """Return this host's node; None: it has none, or the cluster issued its certificate.
 
     Raises:
         DrayError: A setting is wrong, or a file cannot be read.
@@ -67,7 +67,7 @@ def former_node(layout: Layout) -> Former | None:
 
 
 def former_scheduler(layout: Layout) -> Any:
-    """Return the settings of this machine's scheduler (`SchedulerSettings`).
+    """Return the settings of this host's scheduler (`SchedulerSettings`).
 
     Raises:
         FailedPrecondition: It has none.
@@ -87,7 +87,7 @@ def check_movable(former: Former, layout: Layout, host: HostPort | None = None) 
 
     Args:
         former: Its node.
-        layout: The machine's paths.
+        layout: The host's paths.
         host: Scheduler of the cluster that it is to join.
 
     Raises:

@@ -85,7 +85,7 @@ class Layout:
 
     @property
     def store_data(self) -> Path:
-        """Data of this machine's etcd."""
+        """Data of this host's etcd."""
         return self.manager / "etcd"
 
     @property

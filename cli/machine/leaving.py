@@ -114,7 +114,7 @@ async def check(parts: Parts) -> None:
 
     Raises:
         FailedPrecondition: They cannot.
-        DrayError: The cluster does not answer any more.
+        DrayError: The cluster does not respond any more.
     """
     reason = "" if parts.store is None else await parts.store.obstacle()
     if not reason and parts.registry is not None:
@@ -124,12 +124,12 @@ async def check(parts: Parts) -> None:
 
 
 async def leave(parts: Parts, wishes: Wishes) -> CleanedUp:
-    """Take the machine out, and return what the clean-up has done.
+    """Remove this host from its cluster, and return the result of the clean-up.
 
     Raises:
-        FailedPrecondition: The machine had better stay. Nothing has changed.
+        FailedPrecondition: Tasks or the cluster cannot do without it. Nothing has changed.
         DeadlineExceeded: Tasks are still here; the node stays drained.
-        DrayError: A step failed. Repeat it all.
+        DrayError: A step failed; the command can be retried.
     """
     if not wishes.is_forced:
         await check(parts)

@@ -61,7 +61,7 @@ async def undo_live_restore(layout: Layout, docker_host: str = "unix:///run/dock
     """Put the engine's settings back as they were before `live_restore`.
 
     Args:
-        layout: This machine's.
+        layout: This host's.
         docker_host: The engine's socket.
 
     Returns:
@@ -92,8 +92,8 @@ async def engine_info(
     """Return the engine's `/info`.
 
     Raises:
-        DrayError: It does not answer, or refuses.
-        LookupError, TypeError, ValueError: What answers is no Docker Engine.
+        DrayError: It does not respond, or refuses.
+        LookupError, TypeError, ValueError: The server is not a Docker Engine.
     """
     client: Any = load_part("dray.node.runtime.docker.client", "node").EngineClient(
         Path(docker_host.removeprefix("unix://")), answer_timeout_s=answer_timeout_s

@@ -38,13 +38,13 @@ _LIMITS: Final = ClientLimits(call_s=3.0, attempt_s=3.0, unreachable_s=3.0)
 
 @dataclass(frozen=True, slots=True)
 class Readdressed:
-    """A machine at its new address.
+    """The result of changing a host's address.
 
     Attributes:
-        name: Its name in the cluster.
-        address: Where the others reach it.
-        cluster_id: The cluster.
-        schedulers: Those that answer, its own first.
+        name: The node's name.
+        address: Its new advertise address.
+        cluster_id: The cluster's id.
+        schedulers: The schedulers that respond, its own first.
     """
 
     name: str
@@ -192,7 +192,7 @@ class Readdressing:
     async def _find_managers(
         self, local: _LocalNode, host: HostPort | None, tls: Tls
     ) -> tuple[HostPort, ...]:
-        """Return the other managers that answer."""
+        """Return the other managers that respond."""
         if host is None:
             others = [address for address in local.schedulers if not _is_here(address.host)]
             answers = await asyncio.gather(

@@ -127,7 +127,7 @@ async def _may_change(client: Client, node: Node) -> bool:
     """Return whether this is the node's cluster, and it would let us drain the node.
 
     Raises:
-        DrayError: It does not answer, or does not let us.
+        DrayError: It does not respond, or does not let us.
     """
     from dray.client import Write
 

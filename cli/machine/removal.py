@@ -37,8 +37,8 @@ def remove_files(layout: Layout, data: Path, kept: Path | None) -> None:
     """Remove settings, certificates and data; settings last, since they say where the others are.
 
     Args:
-        layout: The machine's paths.
-        data: The node daemon's folder, if it is elsewhere.
+        layout: The host's paths.
+        data: The node daemon's directory, if it is elsewhere.
         kept: Where data go that are kept; None: they are removed.
 
     Raises:

@@ -28,7 +28,7 @@ def write_settings(layout: Layout, program: str, verb: str, settings: Mapping[st
     """Write a daemon's settings file; return whether a running daemon needs a restart.
 
     Args:
-        layout: The machine's paths.
+        layout: The host's paths.
         program: "node" or "scheduler".
         verb: The command that writes them.
         settings: Those that it sets; others that are in the file stay.
@@ -55,7 +55,7 @@ def drop_variables(layout: Layout, program: str, settings: Iterable[str]) -> boo
     """Remove variables of a daemon's unit that would override settings; return whether any did.
 
     Args:
-        layout: The machine's paths.
+        layout: The host's paths.
         program: "node" or "scheduler".
         settings: Names of the settings.
 

@@ -157,7 +157,7 @@ class Setup:
         return await self._start("secure", place, address, founded)
 
     async def wait_followed(self, made: Made) -> tuple[str, ...]:
-        """Wait until the other machines are there; return the names of those that are not."""
+        """Wait until all nodes have rejoined; return the names of those missing at timeout."""
         clock = self._steps.clock
         began_s, ready_count = clock.monotonic_s(), 0
         async with Client([HostPort(made.address, API_PORT)], tls=made.admin) as client:
@@ -315,7 +315,7 @@ class Setup:
         return True
 
     def _store_signer(self) -> str:
-        """Return the id of the authority of what etcd here shows; empty: it shows nothing."""
+        """Return the id of the CA that signed the local etcd's certificate; empty if none."""
         try:
             return signer_id(self._layout.store_identity.cert.read_bytes())
         except (OSError, InvalidRequest):
@@ -350,7 +350,7 @@ class Setup:
         await self._steps.start_scheduler("join", address, admitted.tls)
 
     def _is_member_of(self, token: Token) -> bool:
-        """Return whether this machine belongs to the cluster of a token already."""
+        """Return whether this host belongs to the cluster of a token already."""
         from cryptography import x509
 
         files = self._layout.identity

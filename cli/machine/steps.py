@@ -75,15 +75,15 @@ class Steps:
         self.say = say
         self.clock = SystemClock()
         self.takes_over = False
-        """Whether the machine is in the cluster already, and its daemons run."""
+        """Whether the host is in the cluster already, and its daemons run."""
 
     # --- before anything is changed ---
 
     async def address(self, place: Place) -> str:
-        """Return the address at which the others reach this machine.
+        """Return this host's advertise address.
 
         Raises:
-            FailedPrecondition: Nobody has named it, and it is not clear.
+            FailedPrecondition: None was given, and it cannot be determined.
         """
         address = place.address or await asyncio.to_thread(default_address, self.layout.root)
         if not address:
@@ -180,7 +180,7 @@ class Steps:
         return lineage.authority
 
     async def start_first_store(self, place: Place, address: str) -> HostPort:
-        """Start the first etcd of a cluster, wait until it answers, and return where it does."""
+        """Start a cluster's first etcd member, wait until it listens, and return its address."""
         await self.start_store(store_settings(self.layout, place.name, address))
         store = HostPort(address, STORE_PORT)
         await self.until("etcd", lambda: _accepts_connections(store))
@@ -259,7 +259,7 @@ class Steps:
 
         Raises:
             AlreadyExists: Another node has its name.
-            DrayError: The scheduler does not answer.
+            DrayError: The scheduler does not respond.
         """
         async with Client([host], tls=admin, limits=_LIMITS) as client:
             known = {node.record.node_id for node in (await client.list_nodes()).nodes}
@@ -273,7 +273,7 @@ class Steps:
     async def start_node(
         self, verb: str, place: Place, address: str, schedulers: Sequence[str]
     ) -> None:
-        """Start the node, with the certificate that this machine has."""
+        """Start the node, with the certificate that this host has."""
         layout = self.layout
         identity = layout.identity
         settings = {
@@ -287,7 +287,7 @@ class Steps:
             "data_dir": str(layout.node_data),
         }
         try:
-            await self.services.start("docker-api")  # what the first containers are to find
+            await self.services.start("docker-api")  # before containers mount its socket
             is_served = True
         except FailedPrecondition as error:  # they get the engine's own socket
             self.say(f"warning: {error}")
@@ -378,7 +378,7 @@ class Steps:
         return Tls(certificate, key_pem(key), authority.pem, SERVER_NAME)
 
     def write_identity(self, tls: Tls) -> None:
-        """Give this machine's node a certificate."""
+        """Give this host's node a certificate."""
         files = self.layout.identity
         files.cert.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_certificate(files, tls)

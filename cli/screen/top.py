@@ -19,7 +19,7 @@ _TRANSITIONAL_STATES: Final = frozenset({"starting", "pending", "stopping"})
 
 
 def screen(state: TopState, lines: int, now_s: float) -> RenderableType:
-    """Return nodes and tasks in at most so many lines; `now_s` is the wall clock."""
+    """Render nodes and tasks in at most `lines` lines; `now_s` is the wall clock."""
     from rich.console import Group
     from rich.text import Text
 
@@ -35,7 +35,7 @@ def screen(state: TopState, lines: int, now_s: float) -> RenderableType:
 
 
 def _grid(table: Table) -> RichTable:
-    """Return a table whose lines are never folded: the screen has a line for each row."""
+    """Return a table that truncates cells, so that each row takes one line."""
     from rich.table import Table as RichTable
     from rich.text import Text
 

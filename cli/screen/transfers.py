@@ -53,7 +53,7 @@ class Transfers:
     """The progress display for all image transfers of a command."""
 
     def __init__(self, stream: TextIO, *, is_color: bool = True) -> None:
-        """Write to a stream; nothing until there is something to tell."""
+        """Write to a stream, starting with the first update."""
         self._stream = stream
         self._is_color = is_color
         self._is_terminal = stream.isatty()

@@ -18,7 +18,7 @@ TIMEOUT_S: Final = 15.0  # a hung engine must not hold up the removal
 
 
 async def list_volumes(client: Client) -> Found:
-    """Return what the nodes store; a failure does not stop the removal."""
+    """Return the nodes' storage; a failure does not stop the removal."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             return await ask_nodes(client)

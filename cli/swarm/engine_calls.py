@@ -25,7 +25,7 @@ async def tell_engine(
     """Send a request and return the raw response body.
 
     Raises:
-        DrayError: It refuses, or does not answer.
+        DrayError: It refuses, or does not respond.
     """
     sent = json.dumps(body).encode() if isinstance(body, dict) else body or b""
     reply = await engine.ask(method, uri, body=sent)

@@ -53,7 +53,7 @@ def _digest(content: bytes) -> str:
 
 
 def is_changed(folder: Path, project: str, digests: Mapping[str, str]) -> bool:
-    """Return whether a stack has a Compose file that somebody has written or changed."""
+    """Return whether the user has written or edited a stack's Compose file."""
     path = folder / project / COMPOSE_NAME
     if not path.is_file():
         return False

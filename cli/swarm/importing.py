@@ -89,7 +89,7 @@ def _write_files_and_plan(
         try:
             files = stack_files(stack, listing, known, ended, dray_only_nodes)
         except (InvalidRequest, NotFound) as error:
-            if not is_changed(folder, stack.project, digests):  # nobody has written one by hand
+            if not is_changed(folder, stack.project, digests):  # no hand-written file
                 written[stack.project] = WrittenStack(str(file), problems=(error.message,))
                 continue
             context.warn(f"{file} stays as it is: {error.message}")

@@ -30,7 +30,7 @@ async def read_swarm(engine: Engine) -> Listing:
     """Return a snapshot of the Swarm's objects.
 
     Raises:
-        DrayError: This machine is no manager of one, or its engine does not answer.
+        DrayError: This host is no manager of one, or its engine does not respond.
     """
     services = await ask_engine(engine, "GET", "/services") or []
     networks = await _networks(engine, services)
@@ -81,6 +81,6 @@ def _name_predefined_networks(service: Json, networks: dict[str, Json]) -> Json:
 
 
 def _network_mount_points() -> tuple[str, ...]:
-    """Return where this machine has mounted network file systems."""
+    """Return where this host has mounted network file systems."""
     mounts = (line.split(" ") for line in _MOUNTS.read_text("utf-8", "replace").splitlines())
     return tuple(sorted(fields[1] for fields in mounts if fields[2] in _NETWORK_FILE_SYSTEMS))

@@ -47,12 +47,12 @@ async def handed_over(
     """Return the contents of secrets by name.
 
     Args:
-        engine: That of a manager of the Swarm, on this machine.
+        engine: That of a manager of the Swarm, on this host.
         clock: For the wait until the task runs.
         listed: The secrets, as the Swarm lists them.
 
     Raises:
-        DrayError: The engine refuses, or the Swarm runs nothing on this machine.
+        DrayError: The engine refuses, or the Swarm runs nothing on this host.
     """
     info = part(await ask_engine(engine, "GET", "/info"), "Swarm")
     node = text(info, "NodeID")

@@ -53,10 +53,10 @@ class SwarmServices:
                 await self._update(service, part(as_before(service), "Spec"))
 
     async def remove(self, services: Collection[str]) -> None:
-        """Remove services, and wait until their tasks have ended.
+        """Remove services, and wait until their tasks have stopped.
 
         Raises:
-            DeadlineExceeded: Some go on.
+            DeadlineExceeded: Some tasks are still running.
         """
         for service in await self._fetch(services):
             await ask_engine(self._engine, "DELETE", f"/services/{text(service, 'ID')}")

@@ -323,7 +323,7 @@ class ClusterApp(App[None]):
             print(f"A shell in {name}. Ctrl-D returns to this screen.", flush=True)
             try:
                 status = await attached(self._client, start)
-            except DrayError as error:  # the screen must come back
+            except DrayError as error:  # the TUI must resume
                 note = str(error)
             else:
                 note = "" if status < NO_SHELL else f"{name}: its image has no shell"

@@ -165,7 +165,7 @@ class SelfView:
 
 @dataclass(frozen=True, slots=True)
 class ContextsView:
-    """Contexts of this machine, with the name of the one in use."""
+    """Contexts of this host, with the name of the one in use."""
 
     contexts: Sequence[SavedContext]
     in_use: str

@@ -202,7 +202,7 @@ class PlanView:
 
 @dataclass(frozen=True, slots=True)
 class DiffView:
-    """What differs between two revisions of a service."""
+    """The differences between two revisions of a service."""
 
     from_revision: int
     to_revision: int

@@ -74,7 +74,7 @@ class CostView:
 
 
 def price_of(node: Node) -> float | None:
-    """Return what a machine costs an hour; None: it has no price."""
+    """Return a node's hourly price; None if it has none."""
     try:
         price = float(dict(node.record.labels).get(PRICE_LABEL, ""))
     except ValueError:
@@ -88,13 +88,13 @@ def cost_of(
     reservations: Mapping[ServiceKey, ResourceReservations],
     freed: Collection[str],
 ) -> CostView:
-    """Return what projects cost. Machines without a price cost nothing.
+    """Compute each project's cost. Nodes without a price cost nothing.
 
     Args:
-        nodes: The machines.
+        nodes: All nodes.
         tasks: All tasks.
-        reservations: What each task of a service reserves.
-        freed: Names of the machines that moves would empty, or that are empty.
+        reservations: The reservations of each service's tasks.
+        freed: The names of the nodes that are empty, or that rebalancing would empty.
     """
     known = {node.record.node_id: node for node in nodes}
     shares: dict[NodeId, dict[str, float]] = defaultdict(lambda: defaultdict(float))

@@ -52,7 +52,7 @@ class ComponentVersion:
 
 @dataclass(frozen=True, slots=True)
 class VersionsView:
-    """The versions of everything that answered; the client comes first."""
+    """The versions of all components that responded; the client comes first."""
 
     components: tuple[ComponentVersion, ...]
 

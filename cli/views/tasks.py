@@ -99,7 +99,7 @@ def _is_reported(task: Task) -> bool:
 
 
 def _traffic_text(task: Task) -> str:
-    """Return what of the traffic a task's revision gets, in a canary update."""
+    """Describe the traffic share of a task's revision during a canary update."""
     share = task.traffic_percent
     return "" if share is None else f"its revision gets {share} % of the traffic"
 

@@ -88,7 +88,7 @@ def cpus(millis: int) -> str:
 
 
 def reserved_texts(part: NodeCapacity | None, whole: NodeCapacity | None) -> tuple[str, str]:
-    """Return what is taken of CPU and memory: "1.5 of 4", "2.0 GiB of 8.0 GiB"."""
+    """Format the reserved CPU and memory: "1.5 of 4", "2.0 GiB of 8.0 GiB"."""
     if whole is None:
         return "unknown", "unknown"
     cpu_millis, memory_bytes = (part.cpu_millis, part.memory_bytes) if part else (0, 0)

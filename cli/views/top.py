@@ -54,7 +54,7 @@ class TopState:
         return f"{ready} of {len(self._nodes)} nodes ready · {counts or 'no tasks'}"
 
     def use(self) -> str:
-        """Return what all nodes that report use together, in one line."""
+        """Return the total usage of all nodes that report it, in one line."""
         reports = [(node.info, node.usage) for node in self._nodes.values()]
         known = [
             (info.capacity, use) for info, use in reports if info is not None and use is not None

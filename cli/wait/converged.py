@@ -278,7 +278,7 @@ class Progress:
         ]
 
     def failures(self) -> list[str]:
-        """Return what became of rollouts that failed, and why."""
+        """Return the messages of the services' rollouts, which explain their failures."""
         services = [(name, self._services.get(name)) for name in sorted(self._wanted)]
         return [
             f"{name}: {service.rollout.message}"

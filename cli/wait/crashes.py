@@ -17,7 +17,7 @@ CRASH_LOOP_WAIT_S: Final = 60.0
 
 @dataclass(slots=True)
 class _RestartHistory:
-    """What was seen of one service.
+    """The restart history of one service during the wait.
 
     Attributes:
         restarts: Restarts of its current tasks, as last reported.
@@ -59,7 +59,7 @@ class Crashes:
         return name in self._seen and self._seen[name].is_hopeless
 
     def warnings(self, name: str) -> tuple[str, ...]:
-        """Return what to say of a service that crashed during the wait, and has recovered."""
+        """Return a warning for a service that crashed during the wait and has recovered."""
         count = self._seen[name].new_restarts if name in self._seen else 0
         if not count:
             return ()

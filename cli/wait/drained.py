@@ -31,7 +31,7 @@ async def stays(client: Client, node: str) -> str:
         return ""
     plan = await client.update_node(node, Write(dry_run=True), availability=Availability.DRAIN)
     if plan.header.is_observed is False:
-        return ""  # there is no leader that could say
+        return ""  # without a leader there is no plan
     leaving = {
         action.slot
         for action in plan.actions

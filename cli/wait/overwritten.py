@@ -41,7 +41,7 @@ async def tell_overwritten(
         context: Where to write.
         project: What was applied.
         changes: What that did.
-        read_ago_s: How long before the answer the file was read, seconds.
+        read_ago_s: How long before the response the file was read, seconds.
     """
     with contextlib.suppress(DrayError):  # the write succeeded; the warning is optional
         for change in [change for change in changes if change.kind in _CHANGED][:ASKED_MAX]:

@@ -113,7 +113,7 @@ def _split_removals(work: Work) -> tuple[set[str], set[str]]:
     """Return the paths to remove before the copy, and those to remove after it.
 
     A copy never replaces a directory with a file or the reverse, so what changed its kind on this
-    machine is removed first.
+    host is removed first.
     """
 
     def parents(paths: Iterable[str]) -> set[str]:

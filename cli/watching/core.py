@@ -115,7 +115,7 @@ def rules_of(config: Mapping[str, Any], services: Iterable[str] = ()) -> tuple[R
 
 
 def work_for(changes: Mapping[str, bool], rules: Sequence[Rule]) -> dict[str, Work]:
-    """Return what to do, by service.
+    """Return the actions that changed files require, by service.
 
     Args:
         changes: Absolute paths, and whether each is there.

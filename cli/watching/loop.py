@@ -83,7 +83,7 @@ def watch(
 
 
 def _walk_files(path: str) -> Iterator[str]:
-    """Yield a file, or those in a folder; nothing when it is gone."""
+    """Yield a file, or those in a directory; nothing when it is gone."""
     if not os.path.isdir(path):
         if os.path.lexists(path):
             yield path

@@ -28,10 +28,10 @@ def with_started_files(project: ProjectSpec, rules: Sequence[Rule], folder: str)
     Args:
         project: The project.
         rules: All rules; those of other actions say nothing.
-        folder: The project's folder on this machine.
+        folder: The project's directory on this host.
 
     Raises:
-        FailedPrecondition: They are too many, or outside of the folder.
+        FailedPrecondition: They are too many, or outside of the directory.
     """
     restart_rules = [rule for rule in rules if rule.action == "sync+restart"]
     if not restart_rules:

@@ -116,7 +116,7 @@ def _parse_secret_or_config(request: Json) -> tuple[Place, dict[str, Any]]:
 
 @dataclass(frozen=True, slots=True)
 class NodeChange:
-    """What changes about a node: labels to set and remove, and the availability."""
+    """A node update: labels to set and remove, and the availability."""
 
     labels: Mapping[str, str]
     labels_removed: tuple[str, ...]
@@ -124,7 +124,7 @@ class NodeChange:
 
 
 def node_change(node: NodeRecord, role: str, asked: Json) -> NodeChange:
-    """Return what changes about a node.
+    """Compute a node update from a requested `NodeSpec`.
 
     Args:
         node: The node.
@@ -157,7 +157,7 @@ def node_change(node: NodeRecord, role: str, asked: Json) -> NodeChange:
 
 
 def credentials(header: str, image: str) -> dict[str, bytes]:
-    """Return how nodes log in for an image, from the header that `--with-registry-auth` sends.
+    """Return an image's registry credentials, from the header of `--with-registry-auth`.
 
     Raises:
         InvalidRequest: The header is malformed; its content is not shown.

@@ -51,8 +51,8 @@ class ComposeForm:
             spec: The API's `ServiceSpec`.
 
         Raises:
-            InvalidRequest: Something in it has another type than the API says.
-            NotFound: It uses a network, config or secret that there is not.
+            InvalidRequest: Something in it has a different type than the API specifies.
+            NotFound: It uses a network, config or secret that does not exist.
         """
         task = part(spec, "TaskTemplate")
         if (runtime := text(task, "Runtime")) not in ("", "container"):

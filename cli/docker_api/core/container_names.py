@@ -32,7 +32,7 @@ def with_task_names(uri: str) -> str:
     try:
         filters = parse_filters(query.get("filters", ""))
     except InvalidRequest:
-        return uri  # the engine says what is wrong
+        return uri  # the engine reports the error
     added = {pattern for name in filters.get("name", ()) if (pattern := _translate_pattern(name))}
     if not added:
         return uri

@@ -79,9 +79,9 @@ def routes(text: str) -> tuple[MachineRoute, ...]:
 
 
 def outward_device(found: Sequence[MachineRoute]) -> str:
-    """Return the interface by which other machines are reached; empty: that is not clear.
+    """Return the interface that leads to other hosts; empty if that is ambiguous.
 
-    It is the one of the default route, or the only one that is no container's or virtual machine's.
+    It is that of the default route, or the only one that belongs to no container or VM.
     """
     for route in found:
         if route.destination == "default" and route.device:
@@ -91,12 +91,12 @@ def outward_device(found: Sequence[MachineRoute]) -> str:
 
 
 def _parse_ipv4(text: str) -> str:
-    """Return an IPv4 address that the kernel wrote as a number of this machine's byte order."""
+    """Return an IPv4 address that the kernel wrote as a number of this host's byte order."""
     return str(ipaddress.IPv4Address(int.from_bytes(bytes.fromhex(text), "little")))
 
 
 def local_addresses(text: str) -> tuple[str, ...]:
-    """Return the machine's own IPv4 addresses from /proc/net/fib_trie, sorted."""
+    """Return the host's own IPv4 addresses from /proc/net/fib_trie, sorted."""
     addresses, address = set(), ""
     for line in text.splitlines():
         match line.split():

@@ -219,7 +219,7 @@ def _stored_members(layout: Layout, address: str) -> dict[str, Sequence[str]]:
 def _check_alone(
     others: Iterable[str], running: Sequence[str], managers: Sequence[str], *, is_alone: bool
 ) -> None:
-    """Refuse to go on without the others unless that was asked for and none of them runs."""
+    """Refuse to continue without the others, unless `--alone` is given and none of them runs."""
     if running:
         raise FailedPrecondition(
             f"too few managers answer, but etcd still runs on {', '.join(running)}",

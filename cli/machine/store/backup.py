@@ -145,7 +145,7 @@ def keep_backups(folder: Path, keep: int = 7, latest: Path | None = None) -> tup
     """Remove and return a directory's oldest backups; files with other names are kept.
 
     Args:
-        folder: The folder.
+        folder: The directory.
         keep: How many newest ones stay, at least 1.
         latest: The backup that was just made. Those with a later date are counted separately:
             either their clock or the current one is wrong, and neither may displace the other.

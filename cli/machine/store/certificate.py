@@ -51,7 +51,7 @@ def read_store_authority(layout: Layout) -> Lineage:
     """Return etcd's CA, with the older CAs that are still trusted.
 
     Raises:
-        FailedPrecondition: This machine has none, or a damaged one.
+        FailedPrecondition: This host has none, or a damaged one.
     """
     try:
         certificate = layout.store_identity.ca.read_bytes()
@@ -151,7 +151,7 @@ def _read_certificate(layout: Layout) -> bytes:
 
 
 def _read_key(layout: Layout) -> PrivateKey | None:
-    """Return the key that the machine's etcd has; None: it has none that can be read."""
+    """Return the key that the host's etcd has; None: it has none that can be read."""
     try:
         key = serialization.load_pem_private_key(layout.store_identity.key.read_bytes(), None)
     except (OSError, ValueError, TypeError):

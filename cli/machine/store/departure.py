@@ -95,10 +95,10 @@ class OwnServer:
 
 
 def own_server(layout: Layout, managers: Iterable[str]) -> OwnServer | None:
-    """Return this machine's etcd; None: dray runs none here for the cluster. Blocks.
+    """Return this host's etcd; None: dray runs none here for the cluster. Blocks.
 
     Args:
-        layout: The machine's paths.
+        layout: The host's paths.
         managers: Addresses of the cluster's managers.
 
     Raises:

@@ -26,7 +26,7 @@ LOOK_AGAIN_S: Final = 0.1
 
 
 def seen_generation(layout: Layout) -> int:
-    """Return the highest generation that this machine's daemons have seen; 0: none."""
+    """Return the highest generation that this host's daemons have seen; 0: none."""
     generations = [0]
     for file in (layout.data / "scheduler/scheduler.json", layout.node_data / "identity.json"):
         with contextlib.suppress(OSError, ValueError, KeyError, TypeError, IndexError):

@@ -40,12 +40,12 @@ _UNSUPPORTED_ARCHITECTURES: Final = {
 
 
 def client_url(address: str) -> str:
-    """Return where clients find the etcd of a machine."""
+    """Return the client URL of a host's etcd."""
     return f"https://{HostPort(address, STORE_PORT)}"
 
 
 def peer_url(address: str) -> str:
-    """Return where the other servers find the etcd of a machine."""
+    """Return the peer URL of a host's etcd."""
     return f"https://{HostPort(address, PEER_PORT)}"
 
 
@@ -53,9 +53,9 @@ def store_settings(layout: Layout, name: str, address: str, initial_cluster: str
     """Return the text of `Layout.store_settings`.
 
     Args:
-        layout: The machine's paths.
-        name: The machine's name among etcd's servers.
-        address: IP address at which the others find it.
+        layout: The host's paths.
+        name: The host's etcd member name.
+        address: Its advertised IP address.
         initial_cluster: What `join_store` returned; empty: it is the first of a new cluster. Once
             there are data etcd takes the members from them.
     """
@@ -114,7 +114,7 @@ def known_as(layout: Layout) -> tuple[str, str]:
 
 
 def store_command(settings: Path) -> tuple[str, ...]:
-    """Return what starts etcd with a file of settings."""
+    """Return the command that starts etcd with a configuration file."""
     command = ("etcd", "--config-file", str(settings))
     processor = _UNSUPPORTED_ARCHITECTURES.get(platform.machine())
     return ("env", f"ETCD_UNSUPPORTED_ARCH={processor}", *command) if processor else command

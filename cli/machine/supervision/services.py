@@ -89,8 +89,8 @@ class Systemd:
         """Install, enable and start a unit.
 
         Raises:
-            FailedPrecondition: Its program is missing, systemd refuses, or somebody has written a
-                unit of that name.
+            FailedPrecondition: Its program is missing, systemd refuses, or the administrator has
+                written a unit of that name.
         """
         if name == "docker-api" and await asyncio.to_thread(has_own_api, self._units):
             raise FailedPrecondition(
@@ -147,7 +147,7 @@ class Systemd:
         return f"{_unit_name(name)} does not run, and has no output"
 
     def _units_of(self, name: str) -> tuple[str, ...]:
-        """Return a daemon's units; the first is what starts with the machine."""
+        """Return a daemon's units; the first is what starts with the host."""
         sockets = (f"dray-{name}.socket",) if self._daemons[name].sockets else ()
         return (*sockets, _unit_name(name))
 
@@ -187,7 +187,7 @@ class Unattended:
         self._socket = control_socket(layout)
 
     async def is_attended(self) -> bool:
-        """Return whether `dray run` runs on this machine now."""
+        """Return whether `dray run` runs on this host now."""
         return await ask(self._socket, "") is not None
 
     async def start(self, name: str) -> None:

@@ -100,7 +100,7 @@ class Supervisor:
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def start(self, name: str) -> None:
-        """Start a daemon, also one that was stopped; one that runs goes on."""
+        """Start a daemon, even one that was stopped; a running one is left alone."""
         self._stopped.discard(name)
         self._supervise(name)
         self._supervised[name].restarts = 0

@@ -134,7 +134,7 @@ def _known_names(listing: Listing) -> Known:
 
 
 def _project_names(stack: Stack, listing: Listing) -> ProjectNames:
-    """Return what the stack's services may refer to, by the keys that the file is to have."""
+    """Return the resources that the stack's services may use, by their keys in the file."""
     mounts = (
         mount
         for service in stack.services.values()

@@ -41,12 +41,12 @@ class Data:
 
     @property
     def is_local(self) -> bool:
-        """Whether some of it is on one machine."""
+        """Whether any of the data is node-local."""
         return bool(self.volumes or self.folders)
 
 
 def is_global(service: Json) -> bool:
-    """Return whether a service runs once on each machine."""
+    """Return whether a service runs once on each node."""
     mode = part(part(service, "Spec"), "Mode")
     return mode.get("Global") is not None or mode.get("GlobalJob") is not None
 
@@ -66,7 +66,7 @@ def _tasks(service: Json, listing: Listing) -> Iterable[Json]:
 
 
 def data_of(service: Json, listing: Listing) -> Data:
-    """Return what a service keeps, and where."""
+    """Return a service's data and the nodes that hold it."""
     template = part(part(service, "Spec"), "TaskTemplate")
     volumes: list[str] = []
     directories: list[str] = []
@@ -128,7 +128,7 @@ def _is_system_mount(kind: str, source: str) -> bool:
 
 
 def _is_shared(mount: Json, source: str, kind: str, network_folders: Iterable[str]) -> bool:
-    """Return whether every machine has the same data there."""
+    """Return whether a mount is on shared storage, the same on every node."""
     if kind == "bind":
         return any(
             f"{source}/".startswith(f"{directory.rstrip('/')}/") for directory in network_folders

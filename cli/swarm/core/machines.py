@@ -89,7 +89,7 @@ def _match_node(node: Json, by_name: Mapping[str, Node], by_address: Mapping[str
 
 
 def constraints(told: Iterable[str], known: Iterable[Machine]) -> list[str]:
-    """Return constraints with the ids and names that machines have in dray."""
+    """Translate the Swarm node ids and names in constraints to dray's node names."""
     by_term = {machine.swarm_id.lower(): machine for machine in known}
     by_term |= {machine.host_name.lower(): machine for machine in known}
     return [_translate_constraint(constraint, by_term) for constraint in told]

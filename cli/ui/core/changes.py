@@ -146,13 +146,13 @@ Change: TypeAlias = (
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """A change that is asked about, once.
+    """The confirmation prompt for a change.
 
     Attributes:
-        change: What is done after a yes.
-        title: What that is, in a few words.
+        change: The change to apply after a yes.
+        title: A short description of it.
         lines: What will happen.
-        done: What is said afterwards.
+        done: The message to show afterwards.
     """
 
     change: Change

@@ -105,7 +105,7 @@ class Cluster:
         return is_observed or not self._is_observed or now_s - self._last_current_s > KEPT_S
 
     def lose(self, why: str, now_s: float) -> None:
-        """Note that the connection broke; the next reply says that it is back."""
+        """Record that the connection broke; the next response clears that."""
         self._disconnected_at_s = self._disconnected_at_s if self._lost else now_s
         self._lost = why
 

@@ -1,4 +1,4 @@
-"""The commands of the screen: their keys, names and work. The help is made of them."""
+"""Defines the TUI's commands with their keys and handlers, and generates the help from them."""
 
 from __future__ import annotations
 
@@ -399,7 +399,7 @@ COMMANDS: Final = tuple(command for group in GROUPS.values() for command in grou
 
 
 def key_name(key: str) -> str:
-    """Return a key as people know it."""
+    """Return a key's display name."""
     return key if len(key) == 1 else _KEY_NAMES.get(key, key.title())
 
 

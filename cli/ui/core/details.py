@@ -64,7 +64,7 @@ def details(
     width: int,
     now_s: float,
 ) -> list[Line]:
-    """Return the details of an entry in lines of at most so many columns.
+    """Return the details of an entry as lines of at most `width` columns.
 
     Args:
         entry: The entry.

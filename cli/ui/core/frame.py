@@ -39,12 +39,12 @@ _PAGES_WITHOUT_DETAILS: Final = (Kind.VALUES, Kind.SECRETS, Kind.HISTORY)
 
 
 def frame(session: Session, width: int, height: int, now_s: float) -> list[Line]:
-    """Return the lines of the screen.
+    """Render the session into the terminal's lines.
 
     Args:
-        session: What it shows; learns how much room its page has.
-        width: Columns of the terminal.
-        height: Lines of the terminal; as many are returned.
+        session: The UI state; its page's height is updated.
+        width: The terminal's width.
+        height: The terminal's height, and the number of lines returned.
         now_s: The wall clock.
     """
     footer = _footer(session, width, now_s)
@@ -270,7 +270,7 @@ def _page_with_details(session: Session, width: int, height: int, now_s: float) 
 def _details(
     session: Session, selected: Entry, width: int, height: int, now_s: float
 ) -> list[Line]:
-    """Return so many lines about the selected entry, its title first."""
+    """Return `height` lines about the selected entry, its title first."""
     page, kind = session.page, session.page.place.kind
     lines = [said(title_of(selected, kind), width, Tone.STRONG)]
     shown = session.cluster.shown
@@ -290,7 +290,7 @@ def _details(
 
 
 def _page_lines(session: Session, width: int, height: int, now_s: float) -> list[Line]:
-    """Return a page in exactly so many lines."""
+    """Render the page in exactly `height` lines."""
     page = session.page
     if isinstance(page, TextPage):
         lines = _text_page_lines(page, width, height)

@@ -87,7 +87,7 @@ def _sum_series(series: Iterable[UsageSeries]) -> UsageSeries:
 
 
 def bars(values: Sequence[int], height: int, top: int) -> list[str]:
-    """Return values as bars of so many lines, the upper line first; `top` fills them."""
+    """Draw values as bars `height` lines tall, top line first; the value `top` fills a bar."""
     full = height * (len(_EIGHTHS) - 1)
     parts = [max(1, min(full, round(value / top * full))) if top else 1 for value in values]
     lines = []
@@ -98,7 +98,7 @@ def bars(values: Sequence[int], height: int, top: int) -> list[str]:
 
 
 def graph_lines(used: UsageSeries, width: int, height: int) -> list[Line]:
-    """Return the graphs in at most so many lines and columns; low terminals get fewer of them."""
+    """Draw the graphs within `width` and `height`; short terminals get fewer of them."""
     if not used.cpu_millis:
         return [Line(), Line((Span("  there is no data for this hour", Tone.DIM),))]
     measures = _METRICS[: max(1, (height - 1) // 2)]

@@ -473,7 +473,7 @@ def volume_entries(volumes: Iterable[PlacedVolume]) -> list[Entry]:
 
 
 def entries_of(place: Place, objects: Objects, use: Mapping[str, Use]) -> list[Entry]:
-    """Return what a page lists, in no order."""
+    """Return a page's entries, unsorted."""
     match place.kind:
         case Kind.PROJECTS:
             return [

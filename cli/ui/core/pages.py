@@ -58,7 +58,7 @@ class Page:
         self.remark = ""
 
     def move(self, rows: int) -> None:
-        """Go down by so many rows, or up."""
+        """Move down by `rows`, or up if it is negative."""
         raise NotImplementedError
 
     def narrow(self, wanted: str) -> None:
@@ -290,7 +290,7 @@ class TextPage(Page):
         self.lay_out(self._width)
 
     def move(self, rows: int) -> None:
-        """Scroll down by so many rows, or up; at the end new lines are followed."""
+        """Scroll by `rows`; reaching the end of a log resumes following it."""
         last = max(0, len(self._rows) - self.height)
         self.top = max(0, min(self.top + rows, last))
         self.is_following = self.place.kind is Kind.LOGS and self.top == last

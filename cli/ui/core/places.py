@@ -11,7 +11,7 @@ __all__ = ["TABS", "TEXTS", "Kind", "Place"]
 
 
 class Kind(enum.Enum):
-    """What a page shows; the value is its name."""
+    """The type of a page; the value is its name."""
 
     PROJECTS = "projects"
     SERVICES = "services"
@@ -85,7 +85,7 @@ class Place:
 
     @property
     def subject(self) -> str:
-        """What the page is about, as people write it."""
+        """The page's subject, as users write it."""
         if self.node:
             return self.node
         if not self.services:

@@ -142,7 +142,7 @@ class Session:
         self.refresh()
 
     def back(self, pages: int = 1) -> None:
-        """Go back by so many pages, at most to the first."""
+        """Pop pages off the stack, always keeping the first."""
         del self.pages[max(1, len(self.pages) - pages) :]
         self.refresh()
 

@@ -115,7 +115,7 @@ class Line(NamedTuple):
         return "".join(span.text for span in self.spans)
 
     def fitted(self, width: int) -> Line:
-        """Return the line in exactly so many columns."""
+        """Pad or truncate the line to exactly `width` columns."""
         space = width - sum(cells(span.text) for span in self.spans)
         if space >= 0:
             return self._replace(spans=(*self.spans, Span(" " * space)))
@@ -154,7 +154,7 @@ def cells(text: str) -> int:
 
 
 def cut(text: str, width: int) -> str:
-    """Return a text that takes at most so many columns; one that was longer ends with "…"."""
+    """Truncate a text to at most `width` columns, marking the cut with "…"."""
     text = plain(text)
     if cells(text) <= width:
         return text
@@ -165,7 +165,7 @@ def cut(text: str, width: int) -> str:
 
 
 def fit(text: str, width: int, *, is_right: bool = False) -> str:
-    """Return a text that takes exactly so many columns."""
+    """Pad or truncate a text to exactly `width` columns."""
     text = cut(text, width)
     space = " " * (width - cells(text))
     return space + text if is_right else text + space
@@ -182,7 +182,7 @@ def wrapped(text: str, width: int) -> list[str]:
 
 
 def chopped(text: str, width: int) -> list[str]:
-    """Return a text in pieces of so many columns, as a terminal would fold it."""
+    """Split a text into pieces of `width` columns, as a terminal would wrap it."""
     if width < 1 or cells(text) <= width:
         return [text]
     if text.isascii():
