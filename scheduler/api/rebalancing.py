@@ -1,4 +1,4 @@
-"""Answers the calls about moving tasks to even out the nodes."""
+"""Handles the rebalancing RPCs: preview, start and stop moves, and change the settings."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ MOVES_MAX: Final = 10_000
 
 
 class RebalancingCalls:
-    """The calls of one scheduler about such moves: planned, made, and made by the cluster."""
+    """One scheduler's handlers of the rebalancing RPCs."""
 
     def __init__(self, states: States, writes: Writes, previews: Previews) -> None:
-        """Write by `writes`; plan by `previews`."""
+        """Store the dependencies; all changes go through `writes`."""
         self._states = states
         self._writes = writes
         self._previews = previews
 
     async def plan(self, request: cluster_pb2.PlanRebalanceRequest) -> Answer:
-        """Return the few moves that would even out the nodes, or empty some."""
-        goal, moves_max = _goal(request.goal, "goal"), _moves_max(request)
+        """Return the moves that would rebalance the nodes, or empty some of them."""
+        goal, moves_max = _parse_goal(request.goal, "goal"), _moves_max(request)
         state = self._states.current()
         if state.memory is None:
             raise NotLeader("there is no leader to plan with", hint="try again in a moment")
@@ -41,7 +41,7 @@ class RebalancingCalls:
         return Answer(reply, state)
 
     async def get(self, _: cluster_pb2.GetRebalancingRequest) -> Answer:
-        """Return what the cluster moves by itself, and how far the last moves are."""
+        """Return the automatic rebalancing settings, and the progress of the last run."""
         state = self._states.current()
         record, moves = state.snapshot.rebalancing, state.snapshot.moves
         run = None if moves is None or moves.run is None else moves.run
@@ -52,12 +52,12 @@ class RebalancingCalls:
         return Answer(reply, state)
 
     async def update(self, request: cluster_pb2.UpdateRebalancingRequest) -> Answer:
-        """Begin or stop moves, or change what the cluster moves by itself."""
+        """Start or stop a rebalancing run, or change the automatic rebalancing settings."""
         change = rebalancing.Change(
             from_proto(request.settings, RebalanceSettings, name="settings")
             if request.HasField("settings")
             else None,
-            _goal(request.start, "start") if request.start else None,
+            _parse_goal(request.start, "start") if request.start else None,
             _moves_max(request),
             request.stop,
         )
@@ -68,7 +68,7 @@ class RebalancingCalls:
         return await self._writes.carry_out(request, draft)
 
 
-def _goal(number: int, field: str) -> RebalanceGoal:
+def _parse_goal(number: int, field: str) -> RebalanceGoal:
     try:
         return RebalanceGoal(number)
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""Answers the calls about the key that secrets are sealed with in the store."""
+"""Handles the RPCs that show and rotate the key that encrypts secrets in etcd."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ __all__ = ["SecretsKeyCalls"]
 
 
 class SecretsKeyCalls:
-    """The calls of one scheduler about the keys of the secrets."""
+    """One scheduler's handlers of the secrets key RPCs."""
 
     def __init__(self, environment: Environment, states: States, writes: Writes) -> None:
-        """Write by `writes`."""
+        """Store the dependencies; all changes go through `writes`."""
         self._environment = environment
         self._states = states
         self._writes = writes
 
     async def get(self, _: cluster_pb2.GetSecretsKeysRequest) -> Answer:
-        """Return the keys, and how far their replacement is."""
+        """Return the keys, and the progress of their rotation."""
         state = self._states.current()
         snapshot, sealer = state.snapshot, self._environment.sealer
         record = snapshot.sealing or first_record(sealer)
@@ -44,7 +44,7 @@ class SecretsKeyCalls:
         return Answer(reply, state)
 
     async def rotate(self, request: cluster_pb2.RotateSecretsKeyRequest) -> Answer:
-        """Make a new key, which all schedulers learn before it seals."""
+        """Create a new key, which becomes active once all schedulers have it."""
         if not self._environment.writes_keys:
             raise FailedPrecondition(
                 "this scheduler may not write its file with the secrets key",
@@ -58,11 +58,11 @@ class SecretsKeyCalls:
         return await self._writes.carry_out(request, draft)
 
     async def retire(self, request: cluster_pb2.RetireSecretsKeysRequest) -> Answer:
-        """Forget all keys but the one that seals, once no manager needs another one."""
+        """Remove all keys except the active one, once no manager needs another."""
         managers: tuple[str, ...] = ()
         if self._environment.runs_store:
             servers = (await self._environment.store_status()).members
-            managers = tuple(parse_host_port(each.address).host for each in servers)
+            managers = tuple(parse_host_port(server.address).host for server in servers)
 
         def draft(snapshot: Snapshot, _: Call) -> Draft:
             return secrets_keys.retire(snapshot, self._environment.sealer, managers)

@@ -1,4 +1,4 @@
-"""Serves `ClusterService`: registers each call with the method that answers it."""
+"""Registers each RPC of `ClusterService` with its handler on the gRPC server."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ SERVICE_NAME: Final = "dray.api.v1.ClusterService"
 
 
 class ClusterService:
-    """The users' API of one scheduler: add it to a server, and close it after that."""
+    """One scheduler's client API: add it to a server, and close it after the server stops."""
 
     def __init__(self, environment: Environment, channel_to: ChannelMaker) -> None:
         """Serve in `environment`; open channels to other schedulers by `channel_to`."""
@@ -50,11 +50,11 @@ class ClusterService:
         self._unary = (
             Unary("GetProject", self._large.get_small, is_observed=True),
             Unary("GetIngress", IngressCalls(states).get, is_observed=True),
-            *_stored_calls(reads, writes),
-            *_asking_calls(environment, states, previews),
-            *_admitting_calls(admission),
-            *_rebalancing_calls(RebalancingCalls(states, writes, previews)),
-            *_key_calls(
+            *_state_rpcs(reads, writes),
+            *_diagnostic_rpcs(environment, states, previews),
+            *_membership_rpcs(admission),
+            *_rebalancing_rpcs(RebalancingCalls(states, writes, previews)),
+            *_key_rotation_rpcs(
                 Authorities(environment, states, writes),
                 SecretsKeyCalls(environment, states, writes),
             ),
@@ -108,7 +108,7 @@ class ClusterService:
         server.add_generic_rpc_handlers((generic,))
 
     async def close(self) -> None:
-        """End the channels to other schedulers."""
+        """Close the channels to other schedulers."""
         await self._calls.close()
 
     def _unary_handler(self, call: Unary) -> Any:
@@ -123,15 +123,15 @@ def _handler(make: Callable[..., Any], behaviour: Callable[..., Any], method: st
     return make(
         behaviour,
         request_deserializer=request_type.FromString,
-        response_serializer=_serialized,
+        response_serializer=_serialize,
     )
 
 
-def _serialized(message: Message) -> bytes:
+def _serialize(message: Message) -> bytes:
     return message.SerializeToString()
 
 
-def _stored_calls(reads: Reads, writes: Writes) -> tuple[Unary, ...]:
+def _state_rpcs(reads: Reads, writes: Writes) -> tuple[Unary, ...]:
     """Return the unary calls that read and write the cluster's state."""
     return (
         Unary("GetClusterInfo", reads.get_cluster_info),
@@ -167,8 +167,8 @@ def _stored_calls(reads: Reads, writes: Writes) -> tuple[Unary, ...]:
     )
 
 
-def _admitting_calls(admission: Admission) -> tuple[Unary, ...]:
-    """Return the calls about who takes part in the cluster."""
+def _membership_rpcs(admission: Admission) -> tuple[Unary, ...]:
+    """Return the RPCs for joining, tokens and users."""
     return (
         Unary("Join", admission.join),
         Unary("RenewCertificate", admission.renew_certificate),
@@ -181,8 +181,8 @@ def _admitting_calls(admission: Admission) -> tuple[Unary, ...]:
     )
 
 
-def _rebalancing_calls(calls: RebalancingCalls) -> tuple[Unary, ...]:
-    """Return the calls about moving tasks to even out the nodes."""
+def _rebalancing_rpcs(calls: RebalancingCalls) -> tuple[Unary, ...]:
+    """Return the rebalancing RPCs."""
     return (
         Unary("PlanRebalance", calls.plan, is_observed=True, needs_leader=True),
         Unary("GetRebalancing", calls.get),
@@ -190,8 +190,10 @@ def _rebalancing_calls(calls: RebalancingCalls) -> tuple[Unary, ...]:
     )
 
 
-def _key_calls(authorities: Authorities, secrets_keys: SecretsKeyCalls) -> tuple[Unary, ...]:
-    """Return the calls that replace keys. The leader knows who still needs which authority."""
+def _key_rotation_rpcs(
+    authorities: Authorities, secrets_keys: SecretsKeyCalls
+) -> tuple[Unary, ...]:
+    """Return the key rotation RPCs. Only the leader knows which nodes depend on which CA."""
     return (
         Unary("GetAuthority", authorities.get, needs_leader=True),
         Unary("ReplaceAuthority", authorities.replace),
@@ -202,31 +204,31 @@ def _key_calls(authorities: Authorities, secrets_keys: SecretsKeyCalls) -> tuple
     )
 
 
-def _asking_calls(
+def _diagnostic_rpcs(
     environment: Environment, states: States, previews: Previews
 ) -> tuple[Unary, ...]:
-    """Return the unary calls that need a plan of the leader, or an answer of a node."""
+    """Return the unary RPCs that need a plan from the leader, or a response from a node."""
     explanations = Explanations(environment, states, previews)
-    questions = NodeQueries(environment, states)
+    queries = NodeQueries(environment, states)
     return (
         Unary("ExplainService", explanations.explain_service, is_observed=True),
         Unary(
             "ListMembers",
-            questions.list_members,
+            queries.list_members,
             is_observed=True,
             needs_leader=True,
             forward_s=PASSED_ON_S,
         ),
         Unary(
             "GetUsageHistory",
-            questions.get_usage_history,
+            queries.get_usage_history,
             is_observed=True,
             needs_leader=True,
             forward_s=PASSED_ON_S,
         ),
         Unary(
             "ExplainDns",
-            questions.explain_dns,
+            queries.explain_dns,
             is_observed=True,
             needs_leader=True,
             forward_s=PASSED_ON_S,

@@ -1,4 +1,4 @@
-"""Answers the calls that ask one node about its gossip, its DNS or what it has used."""
+"""Handles the RPCs that query one node for its gossip members, DNS answers or usage history."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ from dray.views import (
 
 __all__ = ["PASSED_ON_S", "NodeQueries"]
 
-ANSWER_S: Final = 8.0  # for a node's whole answer: 5 s to open the relay, and what it reads
-PASSED_ON_S: Final = ANSWER_S + 1.0  # for the leader that asks it; a user's client waits for 10 s
+ANSWER_S: Final = 8.0  # 5 s to open the relay, plus time to read the response
+PASSED_ON_S: Final = ANSWER_S + 1.0  # when forwarded to the leader; clients wait for 10 s
 MEMBERS_MAX: Final = 10_000
 
 T = TypeVar("T")
 
 
 class NodeQueries:
-    """The calls that ask one node."""
+    """One scheduler's handlers of the RPCs that query a node."""
 
     def __init__(self, environment: Environment, states: States) -> None:
         """Ask through the environment's relays."""
@@ -47,7 +47,7 @@ class NodeQueries:
         state = self._states.current()
         record = find_node(state.snapshot, request.node)
         answers = await self._ask(record, OpenRelay(members=MembersQuery()), MembersAnswer)
-        members: list[GossipMember] = [each for answer in answers for each in answer.members]
+        members: list[GossipMember] = [member for answer in answers for member in answer.members]
         members.sort(key=lambda member: (member.name, member.node_id))
         return Answer(ListMembersResponse(members=tuple(members[:MEMBERS_MAX])), state)
 
@@ -57,12 +57,12 @@ class NodeQueries:
         if not query.name:
             raise InvalidRequest("the query has no name", context={"field": "query.name"})
         state = self._states.current()
-        record = find_node(state.snapshot, request.node) if request.node else _any_ready(state)
+        record = find_node(state.snapshot, request.node) if request.node else _any_ready_node(state)
         answers = await self._ask(record, OpenRelay(dns=query), DnsAnswer)
         return Answer(ExplainDnsResponse(node=record.name, answer=answers[-1]), state)
 
     async def get_usage_history(self, request: cluster_pb2.GetUsageHistoryRequest) -> Answer:
-        """Return what a node has used in the last hour."""
+        """Return a node's resource usage over the last hour."""
         query = from_proto(request.query, UsageQuery, name="query")
         state = self._states.current()
         record = find_node(state.snapshot, request.node)
@@ -70,8 +70,8 @@ class NodeQueries:
         return Answer(GetUsageHistoryResponse(history=answers[-1]), state)
 
     async def _ask(self, record: NodeRecord, request: OpenRelay, kind: type[T]) -> list[T]:
-        """Return what a node answers, at least one message."""
-        found: list[T] = []
+        """Query a node through a relay, and return its responses; at least one."""
+        responses: list[T] = []
         try:
             async with (
                 asyncio.timeout(ANSWER_S),
@@ -80,7 +80,7 @@ class NodeQueries:
                 async for message in relay.output():
                     if not isinstance(message, kind):
                         raise PeerMisbehaved(f"node {record.name} sent an answer of another kind")
-                    found.append(message)
+                    responses.append(message)
         except TimeoutError as error:
             raise DeadlineExceeded(
                 f"node {record.name} did not answer within {ANSWER_S:g} s", retryable=False
@@ -91,12 +91,12 @@ class NodeQueries:
                 retryable=False,
                 hint="see `dray node ls`",
             ) from error
-        if not found:
+        if not responses:
             raise PeerMisbehaved(f"node {record.name} sent no answer")
-        return found
+        return responses
 
 
-def _any_ready(state: State) -> NodeRecord:
+def _any_ready_node(state: State) -> NodeRecord:
     record = next(state.ready_nodes(), None)
     if record is None:
         raise Unavailable("no node is ready to be asked", hint="see `dray node ls`")

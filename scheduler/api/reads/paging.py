@@ -1,8 +1,8 @@
-"""Splits lists into pages of at most 1,000 items, all as of one store revision.
+"""Paginates list responses: pages of at most 1,000 items, all from one store revision.
 
-The state of a list with several pages is kept for a minute after each of them. A page token names
-it and the next item. If the state is gone (expired, or on another scheduler) the call is refused
-with OUT_OF_RANGE, and the caller lists again from the start.
+The state behind a list with several pages is cached for a minute after each page. A page token
+names that state and the next item. If the state is gone (expired, or on another scheduler), the
+call fails with OUT_OF_RANGE, and the caller lists again from the start.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from dray.scheduler.api.core.state import State
 __all__ = ["LISTS_MAX", "LIST_KEPT_S", "Page", "Pages"]
 
 PAGE_BYTES_MAX: Final = 3_145_728  # of large items; a message has 4 MiB
-LISTS_MAX: Final = 64  # lists of several pages at once; the oldest makes room
+LISTS_MAX: Final = 64  # the oldest is evicted
 LIST_KEPT_S: Final = 60.0
-_TOKEN: Final = re.compile(r"([a-z2-7]{26})\.([0-9]{1,18})\.([0-9]{1,18})")
+_TOKEN_PATTERN: Final = re.compile(r"([a-z2-7]{26})\.([0-9]{1,18})\.([0-9]{1,18})")
 
 T = TypeVar("T")
 
@@ -47,8 +47,10 @@ class Pages:
         self._scheduler_id = scheduler_id
         self._states = states
         self._clock = clock
-        self._kept: dict[int, tuple[float, State]] = {}
-        self._last = int(clock.unix_s() * 1000)  # no number of an earlier process comes again
+        self._cached_lists: dict[int, tuple[float, State]] = {}
+        self._last_list_number = int(
+            clock.unix_s() * 1000
+        )  # never repeats a number of an earlier process
 
     def page(
         self,
@@ -77,33 +79,33 @@ class Pages:
                 context={"field": "page.items_max"},
             )
         size = items_max or PAGE_ITEMS_MAX
-        number, offset = self._place(token)
-        state = self._kept[number][1] if number else self._states.current()
+        number, offset = self._parse_token(token)
+        state = self._cached_lists[number][1] if number else self._states.current()
         items = items_of(state)
         end = offset + size + 1
-        found = (
+        window = (
             tuple(items[offset:end])
             if isinstance(items, Sequence)
             else tuple(islice(items, offset, end))
         )
-        size = _fitting(state, found[:size], size_of)
-        if len(found) <= size:
-            return Page(found, "", state)
-        number = self._keep(state, number)
-        return Page(found[:size], f"{self._scheduler_id}.{number}.{offset + size}", state)
+        size = _count_that_fit(state, window[:size], size_of)
+        if len(window) <= size:
+            return Page(window, "", state)
+        number = self._cache_list(state, number)
+        return Page(window[:size], f"{self._scheduler_id}.{number}.{offset + size}", state)
 
-    def _place(self, token: str) -> tuple[int, int]:
+    def _parse_token(self, token: str) -> tuple[int, int]:
         """Return the number of a token's list, and the next item; 0 and 0: a new list."""
         if not token:
             return 0, 0
-        match = _TOKEN.fullmatch(token)
+        match = _TOKEN_PATTERN.fullmatch(token)
         if match is None:
             raise InvalidRequest(
                 "page.page_token is not a token of dray", context={"field": "page.page_token"}
             )
         self._expire()
         number = int(match[2])
-        if match[1] != self._scheduler_id or number not in self._kept:
+        if match[1] != self._scheduler_id or number not in self._cached_lists:
             raise DrayError(
                 "the list has expired",
                 code=ErrorCode.OUT_OF_RANGE,
@@ -111,30 +113,32 @@ class Pages:
             )
         return number, int(match[3])
 
-    def _keep(self, state: State, number: int) -> int:
-        """Keep a list for another while, and return its number; 0: it has none yet."""
+    def _cache_list(self, state: State, number: int) -> int:
+        """Cache a list's state for another TTL, and return its number; pass 0 for a new list."""
         self._expire()
-        ends_s = self._clock.monotonic_s() + LIST_KEPT_S
+        expires_s = self._clock.monotonic_s() + LIST_KEPT_S
         if number:
-            self._kept[number] = (ends_s, state)
+            self._cached_lists[number] = (expires_s, state)
             return number
-        while len(self._kept) >= LISTS_MAX:
-            del self._kept[min(self._kept)]
-        self._last += 1
-        self._kept[self._last] = (ends_s, state)
-        return self._last
+        while len(self._cached_lists) >= LISTS_MAX:
+            del self._cached_lists[min(self._cached_lists)]
+        self._last_list_number += 1
+        self._cached_lists[self._last_list_number] = (expires_s, state)
+        return self._last_list_number
 
     def _expire(self) -> None:
         now_s = self._clock.monotonic_s()
-        for number in [key for key, (ends_s, _) in self._kept.items() if ends_s <= now_s]:
-            del self._kept[number]
+        for number in [key for key, (ends_s, _) in self._cached_lists.items() if ends_s <= now_s]:
+            del self._cached_lists[number]
 
 
-def _fitting(state: State, items: tuple[T, ...], size_of: Callable[[State, T], int] | None) -> int:
+def _count_that_fit(
+    state: State, items: tuple[T, ...], size_of: Callable[[State, T], int] | None
+) -> int:
     """Return how many of the items fit into one message."""
-    left = PAGE_BYTES_MAX
+    remaining_bytes = PAGE_BYTES_MAX
     for count, item in enumerate(items):
-        left -= size_of(state, item) if size_of else 0
-        if left < 0:
+        remaining_bytes -= size_of(state, item) if size_of else 0
+        if remaining_bytes < 0:
             return max(count, 1)
     return max(len(items), 1)

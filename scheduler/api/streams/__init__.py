@@ -1,1 +1,1 @@
-"""The calls that are streams: logs, commands, copies, watches."""
+"""Handlers of the streaming RPCs: logs, exec, file copies and watches."""

@@ -1,9 +1,9 @@
 """Merges the log lines of many nodes into one stream.
 
-Each node sends the lines of its tasks in order. A query that ends merges them by time; one that
-follows forwards them as they come. A node that cannot be asked, or is lost on the way, is reported
-by a notice in the stream. A query that follows then asks the node again until it is back, and goes
-on after the last line that it got.
+Each node sends its tasks' lines in order. Without `follow` they are merged by time; with it they
+are forwarded as they arrive. A node that is unreachable, or fails midway, is reported by a notice
+in the stream. With `follow`, that node is retried until it is back, and resumes after the last line
+received.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ __all__ = ["NODES_MAX", "POSITIONS_MAX", "TAIL_MAX", "LogStreams"]
 
 TAIL_MAX: Final = 100_000
 NODES_MAX: Final = 500  # nodes of one query
-POSITIONS_MAX: Final = 65_536  # attempts that were read before
-_AGAIN_S: Final = 0.25  # until a lost node is asked again; doubles
-_AGAIN_MAX_S: Final = 2.0
-_AHEAD_MESSAGES: Final = 4  # of one node, 64 KiB each: read ahead of the merge
+POSITIONS_MAX: Final = 65_536  # resume positions in one query, one per attempt
+_RETRY_INITIAL_S: Final = 0.25  # before a failed node is retried; doubles
+_RETRY_MAX_S: Final = 2.0
+_READ_AHEAD_MESSAGES: Final = 4  # of one node, 64 KiB each: read ahead of the merge
 _BATCH_BYTES_MAX: Final = 262_144  # of one reply, well below a message
 _END: Final = None
 
@@ -49,7 +49,7 @@ class _Source:
 
     def __init__(self, node_id: NodeId) -> None:
         self.node_id = node_id
-        self.queue: asyncio.Queue[LogLines | LogNotice | None] = asyncio.Queue(_AHEAD_MESSAGES)
+        self.queue: asyncio.Queue[LogLines | LogNotice | None] = asyncio.Queue(_READ_AHEAD_MESSAGES)
 
 
 class LogStreams:
@@ -70,13 +70,13 @@ class LogStreams:
         """
         query = from_proto(request.query, LogQuery, name="query")
         state = self._states.current()
-        project = _check(state, query)
+        project = _validate_query(state, query)
         query = replace(query, kept_since_unix_s=project.created_unix_s)
         nodes = _nodes_of(state, query)
         yield StreamLogsResponse(header)
         if not nodes and not query.follow:
-            yield StreamLogsResponse(notices=(LogNotice(None, message=_nothing(query)),))
-        merge = self._followed(query, nodes) if query.follow else self._merged(query, nodes)
+            yield StreamLogsResponse(notices=(LogNotice(None, message=_no_tasks_message(query)),))
+        merge = self._follow(query, nodes) if query.follow else self._merged(query, nodes)
         async with contextlib.aclosing(merge) as replies:
             async for reply in replies:
                 yield reply
@@ -97,7 +97,7 @@ class LogStreams:
             batch: list[LogLine] = []
             size_bytes = 0
             while heads:
-                number = min(heads, key=lambda each: heads[each][-1].unix_ns)
+                number = min(heads, key=lambda index: heads[index][-1].unix_ns)
                 line = heads[number].pop()
                 batch.append(line)
                 size_bytes += len(line.line) + 64
@@ -111,23 +111,23 @@ class LogStreams:
             if batch:
                 yield StreamLogsResponse(lines=tuple(batch))
         finally:
-            await _end_all(readers)
+            await _cancel_all(readers)
 
-    async def _followed(
+    async def _follow(
         self, query: LogQuery, nodes: list[NodeId]
     ) -> AsyncGenerator[StreamLogsResponse, None]:
         """Yield lines as they arrive, also of nodes that get tasks of the query later."""
-        shared: asyncio.Queue[LogLines | LogNotice] = asyncio.Queue(_AHEAD_MESSAGES)
+        shared: asyncio.Queue[LogLines | LogNotice] = asyncio.Queue(_READ_AHEAD_MESSAGES)
         reading = asyncio.create_task(self._follow_nodes(query, nodes, shared), name="log nodes")
         try:
             while True:
-                message = await _next(shared, reading)
+                message = await _next_message(shared, reading)
                 if isinstance(message, LogLines):
                     yield StreamLogsResponse(lines=message.lines)
                 else:
                     yield StreamLogsResponse(notices=(message,))
         finally:
-            await _end_all([reading])
+            await _cancel_all([reading])
 
     async def _follow_nodes(
         self, query: LogQuery, nodes: list[NodeId], shared: asyncio.Queue[LogLines | LogNotice]
@@ -156,18 +156,20 @@ class LogStreams:
     async def _follow_node(
         self, node_id: NodeId, query: LogQuery, shared: asyncio.Queue[LogLines | LogNotice]
     ) -> None:
-        """Follow one node's lines; after a break they go on where they broke off."""
+        """Follow one node's lines, resuming from the last position after a disconnect."""
         clock = self._environment.clock
         began_unix_s = clock.unix_s()
-        came_to = LogPositions(query.read_to)
-        asked, pause_s, is_away, has_begun = query, _AGAIN_S, False, False
+        positions = LogPositions(query.read_to)
+        node_query, pause_s, is_disconnected, has_begun = query, _RETRY_INITIAL_S, False, False
         while True:
             try:
-                async with self._environment.relays.open(node_id, OpenRelay(logs=asked)) as relay:
-                    pause_s, is_away = _AGAIN_S, False
+                async with self._environment.relays.open(
+                    node_id, OpenRelay(logs=node_query)
+                ) as relay:
+                    pause_s, is_disconnected = _RETRY_INITIAL_S, False
                     async for message in relay.output():
                         if isinstance(message, LogLines):
-                            came_to.note(message.lines)
+                            positions.note(message.lines)
                             has_begun = True
                         if isinstance(message, LogLines | LogNotice):
                             await shared.put(message)
@@ -177,15 +179,15 @@ class LogStreams:
             except DrayError as error:
                 is_removed = node_id not in self._environment.mirror.snapshot.nodes
                 if is_removed or not error.retryable:
-                    await shared.put(self._missing(node_id, error))
+                    await shared.put(self._missing_notice(node_id, error))
                     return
-                if not is_away:
-                    is_away = True
-                    await shared.put(self._late(node_id, error))
+                if not is_disconnected:
+                    is_disconnected = True
+                    await shared.put(self._delayed_notice(node_id, error))
             if has_begun or query.tail == 0:  # else the last lines are still to come
-                asked = came_to.rest_of(query, began_unix_s)
+                node_query = positions.rest_of(query, began_unix_s)
             await clock.sleep(pause_s)
-            pause_s = min(2 * pause_s, _AGAIN_MAX_S)
+            pause_s = min(2 * pause_s, _RETRY_MAX_S)
 
     async def _read(self, source: _Source, query: LogQuery) -> None:
         """Read one node's lines into its queue; a failure becomes a notice."""
@@ -196,14 +198,14 @@ class LogStreams:
                     if isinstance(message, LogLines | LogNotice):
                         await source.queue.put(message)
         except DrayError as error:
-            await source.queue.put(self._missing(source.node_id, error))
+            await source.queue.put(self._missing_notice(source.node_id, error))
         await source.queue.put(_END)
 
-    def _missing(self, node_id: NodeId, error: DrayError) -> LogNotice:
+    def _missing_notice(self, node_id: NodeId, error: DrayError) -> LogNotice:
         text = f"lines from node {self._name(node_id)} are missing: {error.message}"
         return LogNotice(None, node_id, text)
 
-    def _late(self, node_id: NodeId, error: DrayError) -> LogNotice:
+    def _delayed_notice(self, node_id: NodeId, error: DrayError) -> LogNotice:
         text = f"lines from node {self._name(node_id)} will follow when it is back: {error.message}"
         return LogNotice(None, node_id, text)
 
@@ -212,7 +214,7 @@ class LogStreams:
         return record.name if record else node_id
 
 
-async def _next(
+async def _next_message(
     shared: asyncio.Queue[LogLines | LogNotice], reading: asyncio.Task[None]
 ) -> LogLines | LogNotice:
     """Return the next message, or raise the error that ended the reading."""
@@ -224,7 +226,7 @@ async def _next(
         return await getting
     finally:
         if not getting.done():
-            await _end_all([getting])
+            await _cancel_all([getting])
 
 
 async def _refill(
@@ -239,15 +241,15 @@ async def _refill(
             return
 
 
-async def _end_all(tasks: Sequence[asyncio.Task[Any]]) -> None:
+async def _cancel_all(tasks: Sequence[asyncio.Task[Any]]) -> None:
     for task in tasks:
         task.cancel()
     if tasks:
         await asyncio.wait(tasks)
 
 
-def _check(state: State, query: LogQuery) -> ProjectRecord:
-    """Return the project of a query that can be answered."""
+def _validate_query(state: State, query: LogQuery) -> ProjectRecord:
+    """Validate a log query, and return its project."""
     if query.tail is not None and not 0 <= query.tail <= TAIL_MAX:
         raise InvalidRequest(
             f"tail is {query.tail}; it must be from 0 to {TAIL_MAX}",
@@ -261,20 +263,20 @@ def _check(state: State, query: LogQuery) -> ProjectRecord:
     if query.slots and len(query.services) != 1:
         raise InvalidRequest("slots need exactly one service")
     project = find_project(state.snapshot, query.project)
-    over = {
+    finished_runs = {
         run_name(key.service, number)
         for key, number in state.snapshot.run_verdicts
         if key.project == query.project
     }
     for service in query.services:
-        if service not in over:
+        if service not in finished_runs:
             find_service(state.snapshot, query.project, service)
     return project
 
 
-def _nothing(query: LogQuery) -> str:
+def _no_tasks_message(query: LogQuery) -> str:
     """Return the notice for a query that no node has tasks of."""
-    names = [f"{query.project}/{each}" for each in query.services] or [query.project]
+    names = [f"{query.project}/{service}" for service in query.services] or [query.project]
     if query.slots:
         names = [f"{names[0]}.{number}" for number in query.slots]
     return (
@@ -288,9 +290,9 @@ def _nodes_of(state: State, query: LogQuery) -> list[NodeId]:
 
     def is_named(name: str) -> bool:
         names = query.services
-        return name in names or any(is_run_of(name, each) for each in names)
+        return name in names or any(is_run_of(name, job) for job in names)
 
-    found = {
+    node_ids = {
         held.node_id
         for key in state.keys_of(query.project)
         if not query.services or is_named(key.service)
@@ -299,8 +301,8 @@ def _nodes_of(state: State, query: LogQuery) -> list[NodeId]:
     }
     for slot, end in state.snapshot.job_verdicts.items():
         if slot.project == query.project and is_named(slot.service) and end.node_id:
-            found.add(end.node_id)
+            node_ids.add(end.node_id)
     for (key, number), run in state.snapshot.run_verdicts.items():
         if key.project == query.project and is_named(run_name(key.service, number)):
-            found.update(run.node_ids)
-    return sorted(found & state.snapshot.nodes.keys())[:NODES_MAX]
+            node_ids.update(run.node_ids)
+    return sorted(node_ids & state.snapshot.nodes.keys())[:NODES_MAX]

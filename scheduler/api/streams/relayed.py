@@ -1,8 +1,8 @@
-"""Carries logs, commands, copies and images between a user and a node.
+"""Handles the streaming RPCs that a node serves: logs, exec, port forwards, copies and images.
 
-The leader opens a relay to the node; any other scheduler forwards the user's stream to the leader.
-At most one message is buffered in each direction: a slow reader slows the writer, down to the
-container.
+The leader opens a relay to the node; any other scheduler forwards the client's stream to the
+leader. At most one message is buffered in each direction, so a slow reader applies backpressure all
+the way to the container.
 """
 
 from __future__ import annotations
@@ -73,11 +73,11 @@ _V = TypeVar("_V")
 OPEN_S: Final = 10.0  # for the first message of a stream of requests
 PORT_MAX: Final = 65_535
 _REACHABLE: Final = frozenset({SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.STOPPING})
-_COMMAND_BYTES_MAX: Final = 131_072  # of a command with its arguments: what Linux takes of one
+_COMMAND_BYTES_MAX: Final = 131_072  # Linux's limit for one argument, applied to the whole command
 
 
 class Streams:
-    """The streaming calls that are answered by a node."""
+    """One scheduler's handlers of the streaming RPCs that a node serves."""
 
     def __init__(self, environment: Environment, states: States, calls: Calls) -> None:
         """Serve through the environment's relays, or the leader by `calls`."""
@@ -146,7 +146,7 @@ class Streams:
             yield to_proto(reply, cluster_pb2.StreamLogsResponse)
 
     async def _copy_replies(self, request: Any) -> AsyncIterator[Any]:
-        node_id, options = self._copied(request.options)
+        node_id, options = self._resolve_copy(request.options)
         header = to_proto(self._header(), types_pb2.ResponseHeader)
         yield cluster_pb2.CopyFromTaskResponse(header=header)
         async with self._environment.relays.open(node_id, OpenRelay(copy_from=options)) as relay:
@@ -165,10 +165,10 @@ class Streams:
             image = dataclasses.replace(image, auth=auth)
         header: ResponseHeader | None = self._header()
         async with self._environment.relays.open(node_id, OpenRelay(fetch_image=image)) as relay:
-            async for said in relay.output():
-                if not isinstance(said, PullProgress):
+            async for progress in relay.output():
+                if not isinstance(progress, PullProgress):
                     raise PeerMisbehaved("the node sent no progress of a pull")
-                reply = FetchImageResponse(header, said.done_bytes, said.total_bytes)
+                reply = FetchImageResponse(header, progress.done_bytes, progress.total_bytes)
                 yield to_proto(reply, cluster_pb2.FetchImageResponse)
                 header = None
 
@@ -190,39 +190,42 @@ class Streams:
                 for image in query.images
             )
             query = dataclasses.replace(query, images=images)
-        asked = OpenRelay(inspect_images=query)
-        async for header, image in self._answers(request.node, asked, ImageInfo):
+        relay_request = OpenRelay(inspect_images=query)
+        async for header, image in self._query_node(request.node, relay_request, ImageInfo):
             yield to_proto(InspectImagesResponse(header, image), cluster_pb2.InspectImagesResponse)
 
     async def _storage_replies(self, request: Any) -> AsyncIterator[Any]:
-        asked = OpenRelay(storage=from_proto(request.query, StorageQuery, name="query"))
-        async for header, found in self._answers(request.node, asked, StorageAnswer):
+        relay_request = OpenRelay(storage=from_proto(request.query, StorageQuery, name="query"))
+        async for header, listing in self._query_node(request.node, relay_request, StorageAnswer):
             snapshot = self._states.current().snapshot
             node_id = find_node(snapshot, request.node).node_id
-            volumes = tuple(with_generation(snapshot, node_id, each) for each in found.volumes)
-            storage = dataclasses.replace(found, volumes=volumes)
+            volumes = tuple(
+                with_generation(snapshot, node_id, volume) for volume in listing.volumes
+            )
+            storage = dataclasses.replace(listing, volumes=volumes)
             yield to_proto(ListStorageResponse(header, storage), cluster_pb2.ListStorageResponse)
 
     async def _removal_replies(self, request: Any) -> AsyncIterator[Any]:
         removal = from_proto(request.removal, StorageRemoval, name="removal")
-        asked = OpenRelay(remove_storage=removal)
-        for name in removal.volumes:  # also if nobody learns how it ends: a large one takes long
+        relay_request = OpenRelay(remove_storage=removal)
+        for name in removal.volumes:  # first, since a large removal may outlast the client
             await self._forget_volume(request.node, name, is_gone=False)
-        async for header, done in self._answers(request.node, asked, StorageRemoved):
+        async for header, done in self._query_node(request.node, relay_request, StorageRemoved):
             if done.name in removal.volumes and not done.problem:
                 await self._forget_volume(request.node, done.name, is_gone=True)
             yield to_proto(RemoveStorageResponse(header, done), cluster_pb2.RemoveStorageResponse)
 
     async def _forget_volume(self, node: str, name: str, *, is_gone: bool) -> None:
-        """Let a service begin again whose data a user removes: on its node, then anywhere.
+        """Update the pins of a volume that a user removes, so that its service can start afresh.
 
-        The store is asked, not this scheduler's copy of it: a volume that was moved a moment ago
-        has its data elsewhere, and an empty one would take its place.
+        Before the removal it may start empty on the same node; after it, on any node. The pin is
+        read from the store, not the mirror: a volume that has just moved has its data elsewhere,
+        and an empty one would replace it.
         """
         state, store = self._states.current(), self._environment.store
         snapshot, nodes = state.snapshot, state.memory.observed.nodes if state.memory else {}
         node_id = find_node(snapshot, node).node_id
-        for key in [each for each in snapshot.volume_pins if each.volume == name]:
+        for key in [candidate for candidate in snapshot.volume_pins if candidate.volume == name]:
             stored = volume_key(key.project, key.volume)
             item = (await store.get(stored)).item
             if item is None:
@@ -234,43 +237,47 @@ class Streams:
             elif pin.node_id == node_id:
                 after = dataclasses.replace(pin, is_made=False)
             if after != pin:
-                same = Compare(stored, CompareField.MOD_REVISION, item.mod_revision)
+                unchanged = Compare(stored, CompareField.MOD_REVISION, item.mod_revision)
                 change = Delete(stored) if after is None else Put(stored, encode(after))
-                await store.commit(Txn((same,), (change,), applies_once=True))
+                await store.commit(Txn((unchanged,), (change,), applies_once=True))
 
-    async def _answers(
+    async def _query_node(
         self, node: str, asked: OpenRelay, kind: type[_V]
     ) -> AsyncIterator[tuple[ResponseHeader | None, _V]]:
-        """Yield what a node answers, the first one with the header of the reply."""
+        """Yield a node's responses, the first one with the response header."""
         node_id = find_node(self._states.current().snapshot, node).node_id
         header: ResponseHeader | None = self._header()
         async with self._environment.relays.open(node_id, asked) as relay:
-            async for said in relay.output():
-                if not isinstance(said, kind):
+            async for message in relay.output():
+                if not isinstance(message, kind):
                     raise PeerMisbehaved("the node sent an answer of another kind")
-                yield header, said
+                yield header, message
                 header = None
 
     # --- a stream of requests ---
 
     async def exec(self, requests: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
         """Run a command in a running container."""
-        async for reply in self._exchanged("Exec", requests, context, self._exec_here):
+        async for reply in self._serve_bidirectional(
+            "Exec", requests, context, self._exec_via_relay
+        ):
             yield reply
 
     async def forward_port(self, requests: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
         """Connect to a port of a running container."""
-        async for reply in self._exchanged("ForwardPort", requests, context, self._connect_here):
+        async for reply in self._serve_bidirectional(
+            "ForwardPort", requests, context, self._connect_via_relay
+        ):
             yield reply
 
-    async def _exchanged(
+    async def _serve_bidirectional(
         self,
         method: str,
         requests: AsyncIterator[Any],
         context: Any,
         serve: Callable[[Any, AsyncIterator[Any]], AsyncIterator[Any]],
     ) -> AsyncIterator[Any]:
-        """Yield the replies of a call whose both sides are streams, from here or the leader."""
+        """Yield the responses of a bidirectional streaming call, from here or from the leader."""
         try:
             first = await first_of(requests, "open")
             with self._calls.line(method, first.open, context):
@@ -286,7 +293,9 @@ class Streams:
         except DrayError as error:
             await abort(context, error)
 
-    async def _exec_here(self, opened: Any, requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
+    async def _exec_via_relay(
+        self, opened: Any, requests: AsyncIterator[Any]
+    ) -> AsyncIterator[Any]:
         start = from_proto(opened.start, ExecStart, name="start")
         size_bytes = sum(len(word.encode()) for word in start.command)
         if not start.command or size_bytes > _COMMAND_BYTES_MAX:
@@ -295,8 +304,8 @@ class Streams:
                 context={"field": "start.command"},
             )
         held = self._target(start.target)
-        asked = OpenRelay(exec=_exec_on(start, held))
-        async with self._environment.relays.open(held.node_id, asked) as relay:
+        relay_request = OpenRelay(exec=_exec_on(start, held))
+        async with self._environment.relays.open(held.node_id, relay_request) as relay:
             yield cluster_pb2.ExecResponse(
                 header=to_proto(self._header(), types_pb2.ResponseHeader)
             )
@@ -308,9 +317,11 @@ class Streams:
                     sent = to_proto(output, stream_pb2.ExecOutput)
                     yield cluster_pb2.ExecResponse(output=sent)
             finally:
-                await _ended(pump)
+                await _cancel_and_wait(pump)
 
-    async def _connect_here(self, opened: Any, requests: AsyncIterator[Any]) -> AsyncIterator[Any]:
+    async def _connect_via_relay(
+        self, opened: Any, requests: AsyncIterator[Any]
+    ) -> AsyncIterator[Any]:
         wanted = from_proto(opened.target, PortTarget, name="target")
         if not 1 <= wanted.port <= PORT_MAX:
             raise InvalidRequest(
@@ -318,8 +329,8 @@ class Streams:
                 context={"field": "target.port"},
             )
         held = self._target(wanted.target)
-        asked = OpenRelay(connect=PortTarget(TaskTarget(held.task.task_id), wanted.port))
-        async with self._environment.relays.open(held.node_id, asked) as relay:
+        relay_request = OpenRelay(connect=PortTarget(TaskTarget(held.task.task_id), wanted.port))
+        async with self._environment.relays.open(held.node_id, relay_request) as relay:
             pump = asyncio.create_task(_pump_data(requests, relay), name="forwarded port")
             header: Any = to_proto(self._header(), types_pb2.ResponseHeader)
             try:
@@ -330,22 +341,22 @@ class Streams:
                     header = None
                 yield cluster_pb2.ForwardPortResponse(is_end=True)
             finally:
-                await _ended(pump)
+                await _cancel_and_wait(pump)
 
     async def copy_to_task(self, requests: AsyncIterator[Any], context: Any) -> Any:
         """Unpack a tar archive in a container."""
-        return await self._taken("CopyToTask", requests, context, self._copy_place)
+        return await self._receive_archive("CopyToTask", requests, context, self._copy_destination)
 
     async def load_image(self, requests: AsyncIterator[Any], context: Any) -> Any:
         """Give a node an image."""
-        return await self._taken("LoadImage", requests, context, self._image_place)
+        return await self._receive_archive("LoadImage", requests, context, self._image_destination)
 
-    def _copy_place(self, opened: Any) -> tuple[NodeId, OpenRelay]:
-        node_id, options = self._copied(opened.options)
+    def _copy_destination(self, opened: Any) -> tuple[NodeId, OpenRelay]:
+        node_id, options = self._resolve_copy(opened.options)
         return node_id, OpenRelay(copy_to=options)
 
-    def _copied(self, message: Any) -> tuple[NodeId, CopyOptions]:
-        """Return the node of what is copied, and the options with the task that is meant.
+    def _resolve_copy(self, message: Any) -> tuple[NodeId, CopyOptions]:
+        """Return the node for a copy, and its options with the task or volume resolved.
 
         Raises:
             DrayError: It is not there, or a volume is to be emptied that a service uses.
@@ -364,14 +375,14 @@ class Streams:
                         raise in_use(key)
             project = snapshot.projects.get(volume.project)
             known = project.spec.volumes if project and volume.is_emptied else ()
-            made = next((each for each in known if each.name == volume.name), None)
-            meant = dataclasses.replace(volume, made=made)
+            made = next((spec for spec in known if spec.name == volume.name), None)
+            resolved = dataclasses.replace(volume, made=made)
             node_id = find_node(snapshot, volume.node).node_id
-            return node_id, dataclasses.replace(options, volume=meant)
+            return node_id, dataclasses.replace(options, volume=resolved)
         held = self._target(options.target)
         return held.node_id, dataclasses.replace(options, target=TaskTarget(held.task.task_id))
 
-    def _image_place(self, opened: Any) -> tuple[NodeId, OpenRelay]:
+    def _image_destination(self, opened: Any) -> tuple[NodeId, OpenRelay]:
         image = from_proto(opened.image, ImageIdentity, name="image")
         if not image.reference or not image.image_id:
             raise InvalidRequest(
@@ -381,7 +392,7 @@ class Streams:
             load_image=image
         )
 
-    async def _taken(
+    async def _receive_archive(
         self,
         method: str,
         requests: AsyncIterator[Any],
@@ -395,8 +406,8 @@ class Streams:
                 leader = self._leader_for(first.open)
                 await self._states.prepare()
                 if leader is not None:
-                    return await self._taken_there(method, first, requests, leader, context)
-                copied_bytes = await self._taken_here(requests, *place(first.open))
+                    return await self._forward_archive(method, first, requests, leader, context)
+                copied_bytes = await self._relay_archive(requests, *place(first.open))
             await heard_out(requests, context)
             header = to_proto(self._header(), types_pb2.ResponseHeader)
             return getattr(cluster_pb2, f"{method}Response")(
@@ -406,21 +417,21 @@ class Streams:
             await heard_out(requests, context)
             await abort(context, error)
 
-    async def _taken_here(
+    async def _relay_archive(
         self, requests: AsyncIterator[Any], node_id: NodeId, asked: OpenRelay
     ) -> int:
         """Send an archive to a node; return how many bytes it took, which may be fewer than all."""
         async with self._environment.relays.open(node_id, asked) as relay:
-            answer = asyncio.create_task(_read_out(relay), name="archive answer")
+            answer = asyncio.create_task(_wait_for_node(relay), name="archive answer")
             try:
                 with contextlib.suppress(Unavailable):  # it has ended: the answer tells how
                     await _send_archive(requests, relay, answer)
                 await answer
             finally:
-                await _ended(answer)
+                await _cancel_and_wait(answer)
             return relay.copied_bytes
 
-    async def _taken_there(
+    async def _forward_archive(
         self,
         method: str,
         first: Any,
@@ -433,14 +444,14 @@ class Streams:
         pump = asyncio.create_task(forward(first, requests, call), name="copy")
         try:
             await call.initial_metadata()
-            await _tell_enough(context)
+            await _signal_stop_sending(context)
             await pump
             return await call
         except grpc.aio.AioRpcError as failure:
             raise leader_error(failure) from failure
         finally:
             call.cancel()
-            await _ended(pump)
+            await _cancel_and_wait(pump)
 
     # --- inside ---
 
@@ -464,7 +475,7 @@ class Streams:
         return response_header(self._environment, snapshot, is_observed=True)
 
     def _target(self, target: TaskTarget) -> AssignedTask:
-        """Return the running task that is meant.
+        """Return the running task that a target names.
 
         Raises:
             NotFound: There is none.
@@ -478,25 +489,25 @@ class Streams:
             _check_running(state, held, f"task {target.task_id}")
             return held
         find_service(state.snapshot, target.project, target.service)
-        return _of_slot(state, target)
+        return _running_task_of_slot(state, target)
 
 
-def _of_slot(state: State, target: TaskTarget) -> AssignedTask:
+def _running_task_of_slot(state: State, target: TaskTarget) -> AssignedTask:
     """Return the running task of a slot, or of the lowest one that has one."""
     name = f"{target.project}/{target.service}"
     wanted = f"{name}.{target.slot}" if target.slot else name
-    found = [
+    tasks = [
         held
         for key in state.keys_of(target.project)
         if key.service == target.service
         for held in state.index.of_service(key)
         if not target.slot or held.task.slot.slot == target.slot
     ]
-    for held in found:
+    for held in tasks:
         if state.task(held).state in _REACHABLE:
             return held
-    if found:
-        _check_running(state, found[0], wanted)
+    if tasks:
+        _check_running(state, tasks[0], wanted)
     raise NotFound(f"{wanted} has no task", hint="see `dray ps`")
 
 
@@ -557,20 +568,20 @@ async def _pump_data(requests: AsyncIterator[Any], relay: Relay) -> None:
             await relay.send(request.data)
 
 
-async def _tell_enough(context: Any) -> None:
-    """Tell the sender of a stream, by the headers of the answer, that no more of it is needed."""
-    with contextlib.suppress(grpc.aio.UsageError):  # it was told before
+async def _signal_stop_sending(context: Any) -> None:
+    """Send the response headers, which tells the client to stop sending."""
+    with contextlib.suppress(grpc.aio.UsageError):  # they were already sent
         await context.send_initial_metadata(())
 
 
 async def heard_out(requests: AsyncIterator[Any], context: Any) -> None:
-    """Read a stream to its end: gRPC may lose the answer to a client that is still writing."""
-    await _tell_enough(context)
+    """Read a stream to its end: gRPC may lose the response to a client that is still writing."""
+    await _signal_stop_sending(context)
     async for _ in requests:
         continue
 
 
-async def _read_out(relay: Relay) -> None:
+async def _wait_for_node(relay: Relay) -> None:
     """Wait until a node is done, and raise its error."""
     async for _ in relay.output():
         continue
@@ -591,7 +602,7 @@ async def _send_archive(
     await relay.end_input()
 
 
-async def _ended(task: asyncio.Task[Any]) -> None:
+async def _cancel_and_wait(task: asyncio.Task[Any]) -> None:
     """Cancel a task and wait for its end."""
     task.cancel()
     await asyncio.wait({task})

@@ -1,8 +1,8 @@
-"""Streams the cluster's objects as they are, then every change.
+"""Handles the `Watch` RPC: streams the current cluster objects, then every change.
 
-Whenever the store or the leader's memory has changed, the objects are compared with those that were
-sent. So a slow reader gets the newest state, no queue grows, and nothing is lost. A watch that is
-resumed goes on if nothing was written since; otherwise the client is told to forget what it knows
+Whenever the store or the leader's in-memory state changes, the objects are compared with those last
+sent. So a slow reader gets the newest state, no queue grows, and nothing is lost. A resumed watch
+continues if nothing was written since; otherwise the client is told to discard its state
 (`is_reset`) and gets everything again.
 """
 
@@ -40,13 +40,13 @@ from dray.views import (
 
 __all__ = ["BEAT_S", "CHANGES_MAX", "Watches"]
 
-BEAT_S: Final = 10.0  # at least so often a reply says how far the stream is
+BEAT_S: Final = 10.0  # a reply reports the stream's revision at least this often
 CHANGES_MAX: Final = 1_000  # of one reply
-_GATHER_S: Final = 0.1  # changes that come together are sent together
-_USAGE_S: Final = 5.0
-_SETTLING_S: Final = 0.5
-_AT_ONCE: Final = 200  # services that are read without a thread, in about 20 ms
-_REST_TIMES: Final = 4.0  # a watch pauses for so many times as long as reading takes
+_DEBOUNCE_S: Final = 0.1  # changes that come together are sent together
+_USAGE_INTERVAL_S: Final = 5.0
+_SETTLING_POLL_INTERVAL_S: Final = 0.5
+_INLINE_SERVICES_MAX: Final = 200  # services that are read without a thread, in about 20 ms
+_PAUSE_FACTOR: Final = 4.0  # a watch pauses for so many times as long as reading takes
 _Key = tuple[Any, ...]
 
 
@@ -63,43 +63,45 @@ class Watches:
         """Stream objects as they are and then every change."""
         try:
             with self._calls.line("Watch", request, context):
-                kinds = _kinds(request)
+                kinds = _parse_kinds(request)
                 leader = self._environment.leader_elsewhere()
                 if leader is not None and not request.header.forwarded_by:
                     async for reply in self._calls.stream_of_leader("Watch", request, leader):
                         yield reply
                     raise Unavailable("the leader ended the watch", hint="watch again")
-                async for made in self._here(request, kinds):
+                async for made in self._watch_locally(request, kinds):
                     yield to_proto(made, cluster_pb2.WatchResponse)
         except DrayError as error:
             await abort(context, error)
 
-    async def _here(
+    async def _watch_locally(
         self, request: Any, kinds: frozenset[WatchKind]
     ) -> AsyncIterator[WatchResponse]:
         """Yield replies from this scheduler's own state until the leader changes."""
         await self._states.prepare()
-        objects = _Objects(self._states, self._environment.clock, kinds, request)
+        objects = _ObjectReader(self._states, self._environment.clock, kinds, request)
         state = self._states.current()
         sent = await objects.read(state)
         is_reset = _is_reset(state, request)
-        for reply in self._replies(state, [_change(each) for each in sent.values()]):
+        for reply in self._replies(state, [_change(value) for value in sent.values()]):
             yield replace(reply, is_reset=is_reset)
             is_reset = False
         yield WatchResponse(self._header(state), is_reset=is_reset, is_complete=True)
         was_observed = state.memory is not None
         while True:
             if not was_observed and self._environment.leader_elsewhere() is not None:
-                raise _led_elsewhere()  # only the leader knows what nodes report
+                raise _leader_changed_error()  # only the leader knows what nodes report
             is_settling = any(map(_is_settling, sent.values()))
-            await self._changed(state, with_usage=request.with_usage, is_settling=is_settling)
+            await self._wait_for_change(
+                state, with_usage=request.with_usage, is_settling=is_settling
+            )
             await self._environment.clock.sleep(objects.rest_s)
             state = self._states.current()
             if (state.memory is not None) != was_observed:
-                raise _led_elsewhere()
-            now = await objects.read(state)
-            changes = list(_differences(sent, now))
-            sent = now
+                raise _leader_changed_error()
+            current = await objects.read(state)
+            changes = list(_differences(sent, current))
+            sent = current
             if not changes:
                 yield WatchResponse(self._header(state))
             for reply in self._replies(state, changes):
@@ -125,10 +127,10 @@ class Watches:
             self._environment, state.snapshot, is_observed=state.memory is not None
         )
 
-    async def _changed(self, state: State, *, with_usage: bool, is_settling: bool) -> None:
-        """Wait for a change of the store or of what is observed, at most until the next beat.
+    async def _wait_for_change(self, state: State, *, with_usage: bool, is_settling: bool) -> None:
+        """Wait for a change of stored or observed state, at most until the next heartbeat.
 
-        While time alone can make a service converge, time is looked at more often.
+        It polls more often while a service only needs time to converge.
         """
         mirror = self._environment.mirror
         waits = [asyncio.create_task(mirror.wait_changed(state.snapshot.revision))]
@@ -139,20 +141,20 @@ class Watches:
                 )
             )
         try:
-            timeout_s = _USAGE_S if with_usage else BEAT_S
-            timeout_s = min(timeout_s, _SETTLING_S) if is_settling else timeout_s
+            timeout_s = _USAGE_INTERVAL_S if with_usage else BEAT_S
+            timeout_s = min(timeout_s, _SETTLING_POLL_INTERVAL_S) if is_settling else timeout_s
             done, _ = await asyncio.wait(
                 waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
             )
             if done:
-                await self._environment.clock.sleep(_GATHER_S)
+                await self._environment.clock.sleep(_DEBOUNCE_S)
         finally:
             for wait in waits:
                 wait.cancel()
             await asyncio.wait(waits)
 
 
-class _Objects:
+class _ObjectReader:
     """Reads the objects of one watch, again and again.
 
     Attributes:
@@ -166,22 +168,22 @@ class _Objects:
         self.rest_s = 0.0
         self._clock = clock
         self._states = states
-        self._kinds = kinds
+        self._parse_kinds = kinds
         self._request = request
-        self._bare: dict[ServiceKey, tuple[ServiceRecord, ServiceRecord]] = {}
+        self._stripped_records: dict[ServiceKey, tuple[ServiceRecord, ServiceRecord]] = {}
 
     async def read(self, state: State) -> dict[_Key, Any]:
         """Return the watched objects by identity; those of many services are read in a thread."""
         start_s = self._clock.monotonic_s()
-        if len(state.snapshot.services) <= _AT_ONCE:
-            found = dict(self._objects(state))
+        if len(state.snapshot.services) <= _INLINE_SERVICES_MAX:
+            objects = dict(self._objects(state))
         else:
-            found = await asyncio.to_thread(lambda: dict(self._objects(state)))
-        self.rest_s = min(_REST_TIMES * (self._clock.monotonic_s() - start_s), BEAT_S / 2)
-        return found
+            objects = await asyncio.to_thread(lambda: dict(self._objects(state)))
+        self.rest_s = min(_PAUSE_FACTOR * (self._clock.monotonic_s() - start_s), BEAT_S / 2)
+        return objects
 
     def _objects(self, state: State) -> Iterator[tuple[_Key, Any]]:
-        for key, value in _objects(state, self._kinds, self._request):
+        for key, value in _objects(state, self._parse_kinds, self._request):
             if isinstance(value, Service) and self._request.without_environment:
                 yield key, replace(value, record=self._without_environment(value.record))
             else:
@@ -190,13 +192,13 @@ class _Objects:
     def _without_environment(self, record: ServiceRecord) -> ServiceRecord:
         """Return a revision without its environment: the same object for the same revision."""
         key = ServiceKey(record.project, record.spec.name)
-        known = self._bare.get(key)
+        known = self._stripped_records.get(key)
         if known is None or known[0] is not record:
-            known = self._bare[key] = (record, with_environment(record, ()))
+            known = self._stripped_records[key] = (record, with_environment(record, ()))
         return known[1]
 
 
-def _led_elsewhere() -> DrayError:
+def _leader_changed_error() -> DrayError:
     return Unavailable("another scheduler leads now", hint="watch again")
 
 
@@ -229,7 +231,7 @@ def _is_reset(state: State, request: Any) -> bool:
     )
 
 
-def _kinds(request: Any) -> frozenset[WatchKind]:
+def _parse_kinds(request: Any) -> frozenset[WatchKind]:
     try:
         kinds = frozenset(WatchKind(number) for number in request.kinds)
     except ValueError as error:
@@ -256,7 +258,7 @@ def _objects(state: State, kinds: frozenset[WatchKind], request: Any) -> Iterato
             for task in state.tasks_of(key, with_usage=request.with_usage):
                 yield (WatchKind.TASK, task.slot, task.task_id), task
     if WatchKind.NODE in kinds:
-        for record in sorted(snapshot.nodes.values(), key=lambda each: each.name):
+        for record in sorted(snapshot.nodes.values(), key=lambda entry: entry.name):
             node = state.node(record)
             yield (
                 (WatchKind.NODE, record.node_id),
@@ -275,7 +277,7 @@ def _differences(before: dict[_Key, Any], now: dict[_Key, Any]) -> Iterator[Obje
             yield _change(value)
     for key, value in before.items():
         if key not in now and key[0] is not WatchKind.EVENT:
-            yield _gone(value)
+            yield _deletion(value)
 
 
 def _change(value: Any) -> ObjectChange:
@@ -292,6 +294,6 @@ def _change(value: Any) -> ObjectChange:
             return ObjectChange(event=value)
 
 
-def _gone(value: Any) -> ObjectChange:
+def _deletion(value: Any) -> ObjectChange:
     """Return the deletion of an object, with its last state."""
     return replace(_change(value), is_deleted=True)

@@ -1,1 +1,1 @@
-"""The calls that write."""
+"""Handlers of the RPCs that change the cluster's state."""

@@ -1,18 +1,18 @@
-"""Commits a draft once, although calls are repeated, answers get lost and others write as well.
+"""Commits an API write exactly once, despite retries, lost responses and concurrent writers.
 
-The answer is stored under the call's `request_id` in the same transaction as the effect:
+The response is stored under the call's `request_id`, in the same transaction as the change:
 
-- A repeated call, on any scheduler, finds the answer. Two that race cannot both succeed, and the
-  store may send the transaction again when etcd's leader was lost in the middle of it.
-- A conflict with another write: draft again from a newer snapshot.
-- A refusal: look for an answer, then draft again from a newer snapshot if there is one. What
-  another scheduler wrote a moment ago may not be in this one's snapshot yet.
-- A lost answer is looked up once. If it is not there the caller is told to repeat the call with the
-  same id.
+- A retried call, on any scheduler, finds the response. Two racing calls cannot both succeed, and
+  the store may resend the transaction if etcd's leader fails in the middle of it.
+- On a conflict with another write, the change is drafted again from a newer snapshot.
+- On a refusal, a stored response is looked up; then the change is drafted again if there is a newer
+  snapshot, since this scheduler may not have seen another one's latest write yet.
+- If etcd's response is lost, the stored response is looked up once. If it is missing, the caller is
+  told to retry with the same id.
 
-What does not fit into one transaction is stored ahead, and takes effect with that one transaction
-all the same; see `store/core/staging.py`. Its writes are carried out before the call is answered,
-or by the next writer of the project if this scheduler dies before that.
+A change too large for one transaction is staged first, and still takes effect with that one
+transaction; see `store/core/staging.py`. Its writes are applied before the call returns, or by the
+project's next writer if this scheduler dies first.
 """
 
 from __future__ import annotations
@@ -64,26 +64,26 @@ from dray.scheduler.store.mirror import Mirror
 
 __all__ = ["ANSWER_KEPT_S", "CommitLimits", "Commits", "Intent", "Outcome"]
 
-ANSWER_KEPT_S: Final = 3_600  # how long an answer is found by its request id, at least
-_LEASE_SHARED_S: Final = 600.0  # so long one lease serves new answers: one grant, not one a call
-_ANSWER_BYTES_MAX: Final = 60_000  # of a stored answer; a longer one is stored without its changes
-_UNCHECKED_BYTES: Final = 8_388_608  # of a write that fits into any store which still works
-_QUOTA_BYTES: Final = 2_147_483_648  # etcd's default; before 3.6 it does not say which it has
-_FILLED_MAX: Final = 0.85  # of the quota, by a large write: elections need room, too
-_SERVICES_BYTES_MAX: Final = 262_144  # … and one that is longer even so without its services
+ANSWER_KEPT_S: Final = 3_600  # a response can be found by its request id for at least this long
+_LEASE_REUSE_S: Final = 600.0  # new responses share one lease for this long, to save grants
+_RESPONSE_BYTES_MAX: Final = 60_000  # a longer response is stored without its diffs
+_UNCHECKED_BYTES: Final = 8_388_608  # smaller writes skip the quota check
+_QUOTA_BYTES: Final = 2_147_483_648  # etcd's default; before 3.6 it does not report its quota
+_QUOTA_FRACTION_MAX: Final = 0.85  # a large write must leave space for elections
+_SERVICES_BYTES_MAX: Final = 262_144  # a response that is still longer loses its services
 
 
 @dataclass(frozen=True, slots=True)
 class CommitLimits:
-    """How long a write may take.
+    """The retry and time limits of a write.
 
     Attributes:
         attempts_max: Drafts that may conflict with other writes before the call is refused.
-        catch_up_s: How long to wait for the mirror to show a write that was in conflict.
-        refusal_s: How long to wait for it before something is refused. Short: in an etcd that
-            others use as well it may have seen all that concerns it, and cannot know.
-        ahead_s: How long storing ahead may take: what is older may have been swept, and is stored
-            again.
+        catch_up_s: How long to wait for the mirror to show a conflicting write.
+        refusal_s: How long to wait for the mirror before refusing a call. Short, because in a
+            shared etcd the newest revision may belong to other keys, which the mirror never sees.
+        ahead_s: How long staging may take; older staged parts may have been garbage-collected, and
+            are stored again.
     """
 
     attempts_max: int = 10
@@ -94,12 +94,12 @@ class CommitLimits:
 
 @dataclass(frozen=True, slots=True)
 class Intent:
-    """What a call means to do once.
+    """The identity of a write, which makes it idempotent.
 
     Attributes:
         request_id: Its id.
-        method: Name of the method.
-        request_sha256: Digest of what is asked: the same id for something else is refused.
+        method: Name of the RPC.
+        request_sha256: Digest of the request; reusing the id for another request is refused.
     """
 
     request_id: RequestId
@@ -108,7 +108,7 @@ class Intent:
 
     @classmethod
     def of(cls, request_id: RequestId, request: Message) -> Intent:
-        """Return the intent of a request, whoever forwards it."""
+        """Return the intent of a request; it ignores the header, which forwarding changes."""
         bare = type(request)()
         bare.CopyFrom(request)
         bare.ClearField("header")
@@ -117,14 +117,14 @@ class Intent:
 
     @property
     def reply_type(self) -> type[Message]:
-        """The message that answers the method."""
-        found: type[Message] = getattr(cluster_pb2, f"{self.method}Response")
-        return found
+        """The response message type of the RPC."""
+        message_type: type[Message] = getattr(cluster_pb2, f"{self.method}Response")
+        return message_type
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What came of a write.
+    """The result of a write.
 
     Attributes:
         reply: The draft's reply, or that of an earlier call.
@@ -164,7 +164,7 @@ class Commits:
         self._limits = limits
         self._lease = LeaseId(0)
         self._lease_ends_s = 0.0
-        self._granting = asyncio.Lock()
+        self._lease_lock = asyncio.Lock()
 
     async def write(
         self, intent: Intent, draft_of: Callable[[Snapshot], Draft], *, is_large: bool = False
@@ -194,7 +194,7 @@ class Commits:
                 if reading.item is not None:
                     return _earlier_outcome(intent, reading.item)
                 known = reading.revision
-                if snapshot.revision >= known or not await self._has_seen(known):
+                if snapshot.revision >= known or not await self._wait_briefly_for(known):
                     raise
                 continue
             if draft.project in snapshot.pending:
@@ -221,20 +221,20 @@ class Commits:
                     await self._mirror.wait_changed(snapshot.revision)
 
     async def _commit(self, intent: Intent, draft: Draft) -> Outcome | _Outdated:
-        """Store a draft and its answer in one transaction."""
+        """Store a draft and its response in one transaction."""
         record = RequestRecord(
             intent.request_id,
             intent.method,
             intent.request_sha256,
-            _bounded(to_proto(draft.reply, intent.reply_type)),
+            _serialize_bounded(to_proto(draft.reply, intent.reply_type)),
             self._clock.unix_s(),
         )
         key = request_key(intent.request_id)
-        put = Put(key, encode(record), await self._answer_lease())
+        put = Put(key, encode(record), await self._response_lease())
         is_new = Compare(key, CompareField.MOD_REVISION, StoreRevision(0))
         operations = (put, *draft.operations)
         if draft.ahead or draft.claims or draft.staged:
-            if (earlier := await self._earlier(intent)) is not None:
+            if (earlier := await self._find_earlier_outcome(intent)) is not None:
                 return earlier
             pending = await self._store_ahead(draft)
             if isinstance(pending, _Outdated):
@@ -247,12 +247,12 @@ class Commits:
             self._lease_ends_s = 0.0
             return _Outdated(draft.after.revision)
         except AmbiguousWrite as error:
-            return await self._after_lost_answer(intent, error)
+            return await self._resolve_ambiguous_write(intent, error)
         if isinstance(outcome, Committed):
-            if draft.staged:  # it holds already: if the rest fails now, the next writer does it
+            if draft.staged:  # already committed: if applying fails, the next writer finishes it
                 with contextlib.suppress(DrayError):
                     if (done := await settle(self._store, draft.project)) is not None:
-                        await self._has_seen(done)
+                        await self._wait_briefly_for(done)
             return Outcome(draft.reply, outcome.revision)
         for item in outcome.current:
             if item.key == key:
@@ -267,8 +267,8 @@ class Commits:
             another write was first.
         """
         began_s = self._clock.monotonic_s()
-        _check_readers(draft)
-        await self._check_room(draft)
+        _check_scheduler_versions(draft)
+        await self._check_etcd_quota(draft)
         pending = None
         try:
             await store_ahead(self._store, draft.ahead)
@@ -291,7 +291,7 @@ class Commits:
             )
         return pending
 
-    async def _check_room(self, draft: Draft) -> None:
+    async def _check_etcd_quota(self, draft: Draft) -> None:
         """Refuse a large write that would fill the store: then nothing could be written at all.
 
         Raises:
@@ -302,7 +302,7 @@ class Commits:
             return
         for member in (await self._store.status()).members:
             quota_bytes = member.quota_bytes or max(_QUOTA_BYTES, member.size_bytes)
-            free_bytes = int(quota_bytes * _FILLED_MAX) - member.size_in_use_bytes
+            free_bytes = int(quota_bytes * _QUOTA_FRACTION_MAX) - member.size_in_use_bytes
             if member.healthy and size_bytes > free_bytes:
                 raise ResourceExhausted(
                     f"project {draft.project} needs {size_bytes} bytes in etcd, whose server "
@@ -311,10 +311,10 @@ class Commits:
                     "raise etcd's --quota-backend-bytes",
                 )
 
-    async def _after_lost_answer(self, intent: Intent, error: AmbiguousWrite) -> Outcome:
-        """Look the answer up once; without it the write may still be applied."""
+    async def _resolve_ambiguous_write(self, intent: Intent, error: AmbiguousWrite) -> Outcome:
+        """Look up the stored response once; without it the write may still be applied."""
         try:
-            earlier = await self._earlier(intent)
+            earlier = await self._find_earlier_outcome(intent)
         except DrayError:
             earlier = None
         if earlier is not None:
@@ -325,24 +325,24 @@ class Commits:
             context={"request_id": intent.request_id},
         ) from error
 
-    async def _earlier(self, intent: Intent) -> Outcome | None:
+    async def _find_earlier_outcome(self, intent: Intent) -> Outcome | None:
         """Return the outcome of the same call, if it was carried out before."""
         reading = await self._store.get(request_key(intent.request_id))
         return None if reading.item is None else _earlier_outcome(intent, reading.item)
 
-    async def _answer_lease(self) -> LeaseId:
-        """Return a lease that outlives `ANSWER_KEPT_S`; many answers share one."""
+    async def _response_lease(self) -> LeaseId:
+        """Return a lease that outlives `ANSWER_KEPT_S`; many responses share one."""
         if self._clock.monotonic_s() < self._lease_ends_s:
             return self._lease
-        async with self._granting:
+        async with self._lease_lock:
             if self._clock.monotonic_s() >= self._lease_ends_s:
-                ttl_s = ANSWER_KEPT_S + int(_LEASE_SHARED_S) + 60
+                ttl_s = ANSWER_KEPT_S + int(_LEASE_REUSE_S) + 60
                 self._lease = await self._store.grant_lease(ttl_s)
-                self._lease_ends_s = self._clock.monotonic_s() + _LEASE_SHARED_S
+                self._lease_ends_s = self._clock.monotonic_s() + _LEASE_REUSE_S
         return self._lease
 
-    async def _has_seen(self, revision: StoreRevision) -> bool:
-        """Wait a moment for this scheduler's mirror to be as new; return whether it is."""
+    async def _wait_briefly_for(self, revision: StoreRevision) -> bool:
+        """Wait briefly for the mirror to reach a revision; return whether it has."""
         try:
             async with asyncio.timeout(self._limits.refusal_s):
                 await self._mirror.wait_revision(revision)
@@ -351,7 +351,7 @@ class Commits:
         return True
 
     async def _catch_up(self, revision: StoreRevision) -> None:
-        """Wait for this scheduler's mirror to be as new."""
+        """Wait for the mirror to reach a revision."""
         try:
             async with asyncio.timeout(self._limits.catch_up_s):
                 await self._mirror.wait_revision(revision)
@@ -362,16 +362,16 @@ class Commits:
             ) from error
 
 
-def _check_readers(draft: Draft) -> None:
+def _check_scheduler_versions(draft: Draft) -> None:
     """Refuse a write that a scheduler of the cluster could not read.
 
     Raises:
         FailedPrecondition: There is an older one.
     """
-    for each in draft.after.schedulers.values():
-        if each.reads < READS:
+    for peer in draft.after.schedulers.values():
+        if peer.reads < READS:
             raise FailedPrecondition(
-                f"the scheduler at {each.address} runs dray {each.version}, which does not "
+                f"the scheduler at {peer.address} runs dray {peer.version}, which does not "
                 f"support a change of project {draft.project} as large as this; nothing was "
                 "changed",
                 hint="upgrade that scheduler, then try again",
@@ -401,17 +401,17 @@ def _earlier_outcome(intent: Intent, item: Item) -> Outcome:
     return Outcome(reply, item.mod_revision, is_repeated=True)
 
 
-def _bounded(answer: Message) -> bytes:
-    """Return a serialised answer; a very long one without the differences of each service.
+def _serialize_bounded(response: Message) -> bytes:
+    """Serialize a response for storage, dropping the per-service diffs if it is very long.
 
-    One that is too long even so loses its services. Only a repeated call is answered with it.
+    One that is still too long loses its services. Only a retried call gets this version.
     """
-    data = answer.SerializeToString()
-    if len(data) > _ANSWER_BYTES_MAX:
-        for service in getattr(answer, "services", ()):
+    data = response.SerializeToString()
+    if len(data) > _RESPONSE_BYTES_MAX:
+        for service in getattr(response, "services", ()):
             service.ClearField("changes")
-        data = answer.SerializeToString()
+        data = response.SerializeToString()
     if len(data) > _SERVICES_BYTES_MAX:
-        answer.ClearField("services")
-        data = answer.SerializeToString()
+        response.ClearField("services")
+        data = response.SerializeToString()
     return data

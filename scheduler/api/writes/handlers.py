@@ -1,8 +1,8 @@
-"""Answers the writing calls.
+"""Handles the RPCs that change projects, services, nodes and cluster settings.
 
-Each goes one way: the request becomes values, which are checked; a pure function of `core` makes a
-draft of them and the newest snapshot; `Commits` stores the draft with its reply; the reply is sent.
-With `dry_run` the leader's plan for the draft takes the place of the commit.
+All follow one path: the request is parsed and validated; a pure function in `core` drafts a
+transaction from the newest snapshot; `Commits` stores it with its response; the response is sent.
+With `dry_run`, the leader's plan for the draft replaces the commit.
 """
 
 from __future__ import annotations
@@ -55,11 +55,11 @@ from dray.views import Orphan, RemoveOrphansResponse, RunOptions
 __all__ = ["Writes", "request_id_of"]
 
 _CONTENTS_ATTEMPTS_MAX: Final = 5
-_AT_ONCE: Final = 100  # services of a write that the event loop drafts itself, in about 20 ms
-_SUMMED_AT_ONCE: Final = 10_000  # services whose use it adds up for a quota, in about 10 ms
+_INLINE_SERVICES_MAX: Final = 100  # drafted on the event loop, in about 20 ms
+_INLINE_QUOTA_SERVICES_MAX: Final = 10_000  # summed on the event loop, in about 10 ms
 _ACTIONS_MAX: Final = 10_000  # of a reply to a dry run
-_SHOWN_FOR_S: Final = 2.0  # how long a reply waits for this scheduler's own view of its write
-_Drafting: TypeAlias = Callable[[Snapshot, Call], Draft]
+_READ_YOUR_WRITE_TIMEOUT_S: Final = 2.0  # wait for the mirror to show a write
+_DraftMaker: TypeAlias = Callable[[Snapshot, Call], Draft]
 
 
 class _ContentsChangedError(RevisionConflict):
@@ -67,7 +67,7 @@ class _ContentsChangedError(RevisionConflict):
 
 
 class Writes:
-    """The writing calls of one scheduler."""
+    """One scheduler's handlers of the writing RPCs."""
 
     def __init__(
         self,
@@ -88,7 +88,7 @@ class Writes:
     # --- projects ---
 
     async def apply_project(self, request: cluster_pb2.ApplyProjectRequest) -> Answer:
-        """Make a project what the given one says, or say what that would do."""
+        """Apply a project, or preview the result."""
         if not request.HasField("project"):
             raise InvalidRequest("project is missing", context={"field": "project"})
         refuse_unknown_fields(request.project, name="project")
@@ -98,15 +98,15 @@ class Writes:
     async def apply(
         self, request: cluster_pb2.ApplyProjectRequest, spec: ProjectSpec, intent: Intent
     ) -> Answer:
-        """Make a project what `spec` says, or say what that would do.
+        """Apply the project `spec`, or preview the result.
 
         Args:
             request: How it is applied; its own `project` is not looked at.
             spec: The project.
             intent: What makes the call one that may be repeated.
         """
-        has_templates = any(each.template_driver for each in spec.configs)
-        has_templates |= any(each.template_driver for each in spec.secrets)
+        has_templates = any(config.template_driver for config in spec.configs)
+        has_templates |= any(secret.template_driver for secret in spec.secrets)
         is_large = has_templates or self._is_large(spec.name, spec.services)
         if is_large and not request.is_partial:
             await asyncio.to_thread(check_project, spec)
@@ -133,7 +133,7 @@ class Writes:
         before = _contents_in(self._environment.mirror.snapshot, spec.name)
         contents = contents_of(
             spec,
-            {each.registry: each.auth for each in request.registry_credentials},
+            {login.registry: login.auth for login in request.registry_credentials},
             await self._contents.known(spec),
             now_unix_s=self._environment.clock.unix_s(),
             random_bytes=self._environment.random_bytes,
@@ -164,7 +164,9 @@ class Writes:
         """Stop and remove all of a project."""
         state = self._states.current()
         keys = state.keys_of(request.project) if request.project else []
-        tasks = sum(not each.task.stop for key in keys for each in state.index.of_service(key))
+        tasks = sum(
+            not assigned.task.stop for key in keys for assigned in state.index.of_service(key)
+        )
 
         def draft(snapshot: Snapshot, call: Call) -> Draft:
             return projects.remove_project(
@@ -184,7 +186,7 @@ class Writes:
         def draft(snapshot: Snapshot, call: Call) -> Draft:
             return projects.scale_services(snapshot, request.project, replicas, call)
 
-        answer = await self.carry_out(request, draft, is_large=len(replicas) > _AT_ONCE)
+        answer = await self.carry_out(request, draft, is_large=len(replicas) > _INLINE_SERVICES_MAX)
         notes = scale_notes(answer.state.snapshot, request.project, replicas)
         return dataclasses.replace(answer, warnings=(*answer.warnings, *notes))
 
@@ -198,7 +200,7 @@ class Writes:
         return await self.carry_out(request, draft, is_large=self._is_large(request.project))
 
     async def run_service(self, request: cluster_pb2.RunServiceRequest) -> Answer:
-        """Make a run of a job, or of a service once more."""
+        """Start a run of a job, or a one-off run of a service."""
         options = from_proto(request.options, RunOptions, name="options")
 
         def draft(snapshot: Snapshot, call: Call) -> Draft:
@@ -232,7 +234,7 @@ class Writes:
         return await self.carry_out(request, draft, is_large=True)  # it may restore any service
 
     async def promote_service(self, request: cluster_pb2.PromoteServiceRequest) -> Answer:
-        """Have a canary update go on."""
+        """Promote a canary or blue-green update."""
 
         def draft(snapshot: Snapshot, call: Call) -> Draft:
             return promote_service(snapshot, request.project, request.service, call)
@@ -254,7 +256,7 @@ class Writes:
         return dataclasses.replace(answer, reply=dataclasses.replace(answer.reply, node=node))
 
     async def move_volume(self, request: cluster_pb2.MoveVolumeRequest) -> Answer:
-        """Hold a volume's data to be on another node."""
+        """Record that a volume's data is now on another node."""
 
         def draft(snapshot: Snapshot, call: Call) -> Draft:
             return move_volume(snapshot, request.project, request.volume, request.node, call)
@@ -280,7 +282,7 @@ class Writes:
         return dataclasses.replace(answer, warnings=(*answer.warnings, *notes))
 
     async def remove_node(self, request: cluster_pb2.RemoveNodeRequest) -> Answer:
-        """Remove a node for good."""
+        """Remove a node permanently."""
         memory = self._states.current().memory
 
         def draft(snapshot: Snapshot, call: Call) -> Draft:
@@ -300,22 +302,22 @@ class Writes:
         return await self.carry_out(request, draft)
 
     async def _remove_member(
-        self, request: cluster_pb2.RemoveNodeRequest, draft_of: _Drafting
+        self, request: cluster_pb2.RemoveNodeRequest, draft_of: _DraftMaker
     ) -> None:
-        """Take a manager's etcd out of the store first: only that may be refused later."""
+        """Remove a manager's etcd member before its node, since etcd may refuse that."""
         remove = self._environment.remove_member
         if remove is None or request.write.dry_run:
             return
         snapshot = self._environment.mirror.snapshot
-        with contextlib.suppress(NotFound):  # the call is repeated
+        with contextlib.suppress(NotFound):  # a retry: the node is already gone
             name = find_node(snapshot, request.node).name
             draft_of(
                 snapshot, self._call(request, self._states.current())
-            )  # refused for another reason
+            )  # raises if the removal is refused for another reason
             await remove(name)
 
     async def remove_orphans(self, request: cluster_pb2.RemoveOrphansRequest) -> Answer:
-        """Accept the loss of containers that no assignment explains. Only the leader can."""
+        """Remove containers that have no assignment. Only the leader can."""
         request_id_of(request.write)
         state = self._states.current()
         if state.memory is None:
@@ -326,12 +328,12 @@ class Writes:
         wanted = {_task_id(raw) for raw in request.task_ids}
         ended: list[Orphan] = []
         for node_id, orphans in sorted(state.memory.orphans.items()):
-            chosen = [each for each in orphans if not wanted or each.task_id in wanted]
+            chosen = [orphan for orphan in orphans if not wanted or orphan.task_id in wanted]
             if not chosen or (only is not None and node_id != only):
                 continue
             ended += chosen
             if not request.write.dry_run:
-                ids = tuple(each.task_id for each in chosen)
+                ids = tuple(orphan.task_id for orphan in chosen)
                 await self._environment.leadership.remove_orphans(node_id, ids)
         return Answer(RemoveOrphansResponse(orphans=tuple(ended)), state)
 
@@ -357,12 +359,12 @@ class Writes:
     async def carry_out(
         self,
         request: Any,
-        draft_of: _Drafting,
+        draft_of: _DraftMaker,
         *,
         intent: Intent | None = None,
         is_large: bool = False,
     ) -> Answer:
-        """Draft a write, commit it once and answer; or say what it would do.
+        """Draft a write, commit it exactly once, and return the result; or preview it.
 
         Args:
             request: The call, with its `write` options.
@@ -376,19 +378,19 @@ class Writes:
         def draft(snapshot: Snapshot) -> Draft:
             return draft_of(snapshot, call)
 
-        is_large = is_large or self._has_large_sum(call.by)
+        is_large = is_large or self._is_quota_check_slow(call.by)
         if request.write.dry_run:
-            return await self._planned(draft, is_large=is_large)
+            return await self._dry_run(draft, is_large=is_large)
         intent = intent or Intent.of(call.request_id, request)
-        return await self._answer(await self._commits.write(intent, draft, is_large=is_large))
+        return await self._build_result(await self._commits.write(intent, draft, is_large=is_large))
 
     def _call(self, request: Any, state: State) -> Call:
-        """Return what a write is made with."""
+        """Return the context that a write is drafted with."""
         options = request.write
         if_revision = options.if_revision if options.HasField("if_revision") else None
 
         def in_use(key: ServiceKey) -> set[int]:
-            return {each.task.service_revision for each in state.index.of_service(key)}
+            return {assigned.task.service_revision for assigned in state.index.of_service(key)}
 
         now_unix_s = self._environment.clock.unix_s()
         by = user_of(request.header.caller)
@@ -402,8 +404,8 @@ class Writes:
             partial(observed_outcome, state),
         )
 
-    async def _planned(self, draft_of: Callable[[Snapshot], Draft], *, is_large: bool) -> Answer:
-        """Return the reply of a write that is not made, with what the leader would do."""
+    async def _dry_run(self, draft_of: Callable[[Snapshot], Draft], *, is_large: bool) -> Answer:
+        """Return the response of a dry run, with the actions that the leader would take."""
         state = self._states.current()
         draft = (
             await asyncio.to_thread(draft_of, state.snapshot)
@@ -415,35 +417,35 @@ class Writes:
         if "actions" not in fields:
             return Answer(draft.reply, after)
         planned = await self._previews.of(state.memory, draft.after)
-        told: dict[str, Any] = {"actions": planned.actions[:_ACTIONS_MAX]}
+        updates: dict[str, Any] = {"actions": planned.actions[:_ACTIONS_MAX]}
         if "unplaced" in fields:
-            told["unplaced"] = planned.unplaced[:_ACTIONS_MAX]
+            updates["unplaced"] = planned.unplaced[:_ACTIONS_MAX]
         warnings = planned.warnings
         if (more := len(planned.actions) - _ACTIONS_MAX) > 0:
             warnings = (f"{more} further tasks would change, which are not listed", *warnings)
-        return Answer(dataclasses.replace(draft.reply, **told), after, warnings)
+        return Answer(dataclasses.replace(draft.reply, **updates), after, warnings)
 
-    async def _answer(self, outcome: Outcome) -> Answer:
+    async def _build_result(self, outcome: Outcome) -> Answer:
         """Return the reply of a write that was made now or, with `is_repeated`, before."""
         await self._seen(outcome.revision)
         fields = {field.name for field in dataclasses.fields(outcome.reply)}
-        told: dict[str, Any] = {}
+        updates: dict[str, Any] = {}
         if "revision" in fields and not outcome.reply.revision:
-            told["revision"] = outcome.revision
+            updates["revision"] = outcome.revision
         if "is_repeated" in fields:
-            told["is_repeated"] = outcome.is_repeated
-        return Answer(dataclasses.replace(outcome.reply, **told), self._states.current())
+            updates["is_repeated"] = outcome.is_repeated
+        return Answer(dataclasses.replace(outcome.reply, **updates), self._states.current())
 
     async def _seen(self, revision: StoreRevision) -> None:
         """Wait a moment until this scheduler's mirror shows a write, so that reads after it do."""
         try:
-            async with asyncio.timeout(_SHOWN_FOR_S):
+            async with asyncio.timeout(_READ_YOUR_WRITE_TIMEOUT_S):
                 await self._environment.mirror.wait_revision(revision)
         except TimeoutError:
             return
 
     def _is_large(self, project: str, asked: Sequence[ServiceSpec] = ()) -> bool:
-        """Return whether a write of a project is drafted beside the event loop.
+        """Return whether a project's write should be drafted in a thread.
 
         Args:
             project: The project.
@@ -451,15 +453,15 @@ class Writes:
         """
         stored = services_of(self._environment.mirror.snapshot, project).values()
         specs = (*asked, *(record.spec for record in stored))
-        has_zones = any(each.dray.schedule_timezone for each in specs)  # they are read from files
-        return has_zones or max(len(asked), len(stored)) > _AT_ONCE
+        has_zones = any(spec.dray.schedule_timezone for spec in specs)  # they are read from files
+        return has_zones or max(len(asked), len(stored)) > _INLINE_SERVICES_MAX
 
-    def _has_large_sum(self, name: str) -> bool:
+    def _is_quota_check_slow(self, name: str) -> bool:
         """Return whether comparing a user's quota with what is used takes long."""
         snapshot = self._environment.mirror.snapshot
         user = snapshot.users.get(name)
         has_quota = user is not None and user.quota is not None
-        return has_quota and len(snapshot.services) > _SUMMED_AT_ONCE
+        return has_quota and len(snapshot.services) > _INLINE_QUOTA_SERVICES_MAX
 
 
 def request_id_of(options: types_pb2.WriteOptions) -> RequestId:

@@ -1,1 +1,1 @@
-"""What each write makes of the store, as values."""
+"""Pure logic that turns each API write into a store transaction (a `Draft`)."""

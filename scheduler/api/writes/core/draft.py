@@ -1,4 +1,4 @@
-"""The input of a write (`Call`), and its changes before they are committed (`Draft`)."""
+"""Defines the context of an API write (`Call`), and its uncommitted transaction (`Draft`)."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ __all__ = ["Call", "Draft", "check_revision"]
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """What every write is made with.
+    """The context that every write is drafted with.
 
     Attributes:
         request_id: Id of the request.
         now_unix_s: When it was accepted.
         if_revision: Revision that the object must still have; 0: it must not exist; None: any.
-        in_use: Returns the revisions of a service that its tasks run: those are kept, however old.
-            None: they are not known, and no old revision is deleted.
-        by: The user who asks for it; empty: it is not known.
-        has_failed: Returns whether all tasks of a service have ended for good, and one has failed.
-            None: it is not known.
-        observed_outcome: Returns what the tasks of a revision show of it. None: it is not known.
+        in_use: Returns the revisions of a service that its tasks run; those are kept, however old.
+            None: they are unknown, and no old revision is deleted.
+        by: The calling user; empty: unknown.
+        has_failed: Returns whether all tasks of a service have exited permanently, and one has
+            failed. None: unknown.
+        observed_outcome: Returns a revision's outcome, judged by its tasks. None: unknown.
     """
 
     request_id: RequestId
@@ -46,14 +46,14 @@ class Draft:
     """A write that is ready to be committed.
 
     Attributes:
-        compares: What must still hold.
-        operations: What is written; empty: nothing changes.
-        after: The store as it would be.
-        reply: The answer, a class of `dray.views`. A `revision` of 0 in it is that of the commit.
-        project: Whose write it is; empty: of no project.
-        ahead: What must be stored before, and has no effect without it.
-        claims: Addresses that must be taken before.
-        staged: What is written beside `operations`, of any size: it holds at the same moment.
+        compares: The conditions that must still hold.
+        operations: The writes; empty: nothing changes.
+        after: The snapshot as it would be afterwards.
+        reply: The response, a class of `dray.views`. A `revision` of 0 in it means the commit's.
+        project: The project that it changes; empty: none.
+        ahead: Values to store beforehand, which have no effect without this write.
+        claims: Addresses to reserve beforehand.
+        staged: Further writes of any size, which take effect atomically with `operations`.
     """
 
     compares: tuple[Compare, ...]

@@ -37,14 +37,14 @@ def revert_project(snapshot: Snapshot, project: str, call: Call) -> Draft:
     """
     record = find_project(snapshot, check_project_name(project))
     undo = record.undo
-    if undo is None or _creates_all(snapshot, project, undo.services):
+    if undo is None or _created_all_services(snapshot, project, undo.services):
         raise FailedPrecondition(
             f"project {project} has no earlier release on record",
             hint=f"`dray revert {project}/SERVICE` reverts one service",
         )
     entries = [entry for entry in undo.services if entry.service_revision]
-    targets = {entry.service: _target(snapshot, project, entry) for entry in entries}
-    specs = tuple(_spec(snapshot, entry, targets[entry.service]) for entry in entries)
+    targets = {entry.service: _revert_target(snapshot, project, entry) for entry in entries}
+    specs = tuple(_reverted_spec(snapshot, entry, targets[entry.service]) for entry in entries)
     created = (entry.service for entry in undo.services if not entry.service_revision)
     wanted = Wanted(
         replace(undo.parts, services=specs),
@@ -76,14 +76,16 @@ def revert_project(snapshot: Snapshot, project: str, call: Call) -> Draft:
         ) from error
 
 
-def _creates_all(snapshot: Snapshot, project: str, entries: tuple[ServiceUndo, ...]) -> bool:
+def _created_all_services(
+    snapshot: Snapshot, project: str, entries: tuple[ServiceUndo, ...]
+) -> bool:
     """Return whether undoing would leave the project without services."""
     names = {key.service for key in snapshot.services if key.project == project}
     is_all_new = not any(entry.service_revision for entry in entries)
     return is_all_new and names <= {entry.service for entry in entries}
 
 
-def _target(snapshot: Snapshot, project: str, entry: ServiceUndo) -> ServiceRecord:
+def _revert_target(snapshot: Snapshot, project: str, entry: ServiceUndo) -> ServiceRecord:
     """Return a service's revision from before the apply, or the last earlier one that served."""
     name = f"{project}/{entry.service}"
     key = ServiceKey(project, entry.service)
@@ -106,7 +108,7 @@ def _target(snapshot: Snapshot, project: str, entry: ServiceUndo) -> ServiceReco
     return target
 
 
-def _spec(snapshot: Snapshot, entry: ServiceUndo, target: ServiceRecord) -> ServiceSpec:
+def _reverted_spec(snapshot: Snapshot, entry: ServiceUndo, target: ServiceRecord) -> ServiceSpec:
     """Return what a service goes back to; scaling since the apply is not undone."""
     newest = snapshot.services.get(ServiceKey(target.project, entry.service))
     if newest is None:

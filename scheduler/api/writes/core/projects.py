@@ -1,4 +1,4 @@
-"""Computes the changes of each write to a project: a request and the stored state give a `Draft`.
+"""Drafts the writes that apply, remove, scale, restart and revert a project's services.
 
 A draft that conflicts with another write is made again from a newer snapshot.
 """
@@ -74,24 +74,24 @@ __all__ = [
 
 _Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
 _SECTIONS: Final = frozenset({"services", "networks", "volumes", "configs", "secrets"})
-_CONTENT: Final = re.compile(r"(configs|secrets)\..+\.content")
-_GIVEN_UP: Final = frozenset(
+_CONTENT_PATH: Final = re.compile(r"(configs|secrets)\..+\.content")
+_ABANDONED_ROLLOUT_STATES: Final = frozenset(
     {RolloutState.PAUSED, RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK}
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """What an apply asks for.
+    """The arguments of an apply.
 
     Attributes:
         spec: The project.
-        contents: Its configs, secrets and credentials, stored already.
-        remove_absent_services: Remove services that the project does not have any more.
-        force_replace: Replace tasks that have not changed, too.
-        is_partial: What the project has beside stays as it is.
-        removed: Of a partial one: what is removed, such as "services.web" or "secrets.pw".
-        reverted_from: It undoes an apply: the revisions that come back, by service. None: no.
+        contents: Its configs, secrets and credentials, already stored.
+        remove_absent_services: Remove services that the project no longer has.
+        force_replace: Replace unchanged tasks too.
+        is_partial: Everything that `spec` does not mention stays as it is.
+        removed: For a partial apply, what to remove, such as "services.web" or "secrets.pw".
+        reverted_from: If it undoes an apply, the restored revisions by service; else None.
     """
 
     spec: ProjectSpec
@@ -109,45 +109,49 @@ class Wanted:
 def apply_project(
     snapshot: Snapshot, wanted: Wanted, call: Call, reply_of: ReplyMaker | None = None
 ) -> Draft:
-    """Make a project what is asked for; `reply_of` makes another reply than an apply's.
+    """Draft the apply of a project; `reply_of` builds a response other than an apply's.
 
     Raises:
         DrayError: It is refused; the message says why.
     """
     project = wanted.spec.name
-    record = _current(snapshot, project, call)
+    record = _current_project(snapshot, project, call)
     before = services_of(snapshot, project)
-    others = _still_run(snapshot, project, call)
-    told = {each.key for each in wanted.spec.networks}
-    wanted = _completed(record, wanted, before, others)
-    check_project(_without_old_options(wanted.spec, told), before)
+    others = _specs_in_use(snapshot, project, call)
+    requested_networks = {network.key for network in wanted.spec.networks}
+    wanted = _complete_partial_apply(record, wanted, before, others)
+    check_project(_without_old_options(wanted.spec, requested_networks), before)
     check_room(snapshot, project, wanted.spec.services)
     check_full_names(snapshot, wanted.spec)
     _refuse_removing(record)
     services = tuple(project_as_scaled(with_pins(wanted.spec, before), before))
     spec = with_volumes(snapshot, dataclasses.replace(wanted.spec, services=services))
     absent = before.keys() - {service.name for service in spec.services}
-    removed = absent if wanted.remove_absent_services else absent & _named(wanted, "services")
-    asked = _prepared(snapshot, spec, before, removed)
-    effects = _effects(record, before, spec, asked, wanted.contents)
+    removed = (
+        absent
+        if wanted.remove_absent_services
+        else absent & _removed_in_section(wanted, "services")
+    )
+    prepared = _prepare_services(snapshot, spec, before, removed)
+    effects = _diff_services(record, before, spec, prepared, wanted.contents)
     if wanted.force_replace:
-        forced = set(asked)
+        forced = set(prepared)
     else:
         replaced = [name for name, (kind, _) in effects.items() if kind is ChangeKind.REPLACED]
-        forced = _restarted(asked.values(), replaced)
+        forced = _dependents_to_restart(prepared.values(), replaced)
     # An apply retries what has failed. A revert does not: tasks that were rolled back serve.
     if wanted.reverted_from is None:
-        forced |= {name for name in asked if has_failed(snapshot, ServiceKey(project, name))}
+        forced |= {name for name in prepared if has_failed(snapshot, ServiceKey(project, name))}
         if call.has_failed is not None:
             forced |= {name for name in before if call.has_failed(ServiceKey(project, name))}
     edits = {
-        name: _edit(before.get(name), service, effects.get(name), is_forced=name in forced)
-        for name, service in asked.items()
+        name: _service_edit(before.get(name), service, effects.get(name), is_forced=name in forced)
+        for name, service in prepared.items()
     }
     for name in absent:
         edits[name] = ServiceEdit(ChangeKind.REMOVED if name in removed else ChangeKind.KEPT)
     has_kept = bool(absent - removed) and not wanted.is_partial  # that one is whole already
-    merged = _merged(record, spec, others, has_kept=has_kept)
+    merged = _merge_project_spec(record, spec, others, has_kept=has_kept)
     after = dataclasses.replace(
         record or ProjectRecord(spec),
         spec=merged,
@@ -160,25 +164,27 @@ def apply_project(
     elif record is not None:
         undo = undo_of(snapshot, record, after, edits, call)
     after = dataclasses.replace(after, undo=undo)
-    return project_draft(snapshot, call, after, edits, reply_of or _listing(ApplyProjectResponse))
+    return project_draft(
+        snapshot, call, after, edits, reply_of or _services_reply_maker(ApplyProjectResponse)
+    )
 
 
 def _without_old_options(spec: ProjectSpec, told: Collection[str] = ()) -> ProjectSpec:
-    """Return a project to check: options of networks that exist may be older than their refusal."""
+    """Return a project for validation; existing networks may have options that are now refused."""
     networks = tuple(
-        each if each.key in told else dataclasses.replace(each, driver_opts=())
-        for each in spec.networks
+        network if network.key in told else dataclasses.replace(network, driver_opts=())
+        for network in spec.networks
     )
     return dataclasses.replace(spec, networks=networks)
 
 
-def _completed(
+def _complete_partial_apply(
     record: ProjectRecord | None,
     wanted: Wanted,
     before: Mapping[str, ServiceRecord],
     others: Iterable[ServiceSpec],
 ) -> Wanted:
-    """Return a partial project with what it has beside, and with the contents of that.
+    """Return a partial apply merged with the rest of the stored project and its contents.
 
     Args:
         record: The project as it is.
@@ -202,59 +208,71 @@ def _completed(
             )
     if record is None:
         return wanted
-    _refuse_used(wanted, [each.spec for each in before.values()], is_for_long=True)
-    _refuse_used(wanted, others, is_for_long=False)
+    _refuse_removal_in_use(wanted, [service.spec for service in before.values()], is_for_long=True)
+    _refuse_removal_in_use(wanted, others, is_for_long=False)
     old, new = record.spec, wanted.spec
     spec = dataclasses.replace(
         old,
         services=new.services,
-        networks=_union(_left(old.networks, _named(wanted, "networks")), new.networks),
-        volumes=_union(_left(old.volumes, _named(wanted, "volumes")), new.volumes),
-        configs=_union(_left(old.configs, _named(wanted, "configs")), new.configs),
-        secrets=_union(_left(old.secrets, _named(wanted, "secrets")), new.secrets),
+        networks=_union(
+            _without_keys(old.networks, _removed_in_section(wanted, "networks")), new.networks
+        ),
+        volumes=_union(
+            _without_keys(old.volumes, _removed_in_section(wanted, "volumes")), new.volumes
+        ),
+        configs=_union(
+            _without_keys(old.configs, _removed_in_section(wanted, "configs")), new.configs
+        ),
+        secrets=_union(
+            _without_keys(old.secrets, _removed_in_section(wanted, "secrets")), new.secrets
+        ),
     )
     contents = _merged_contents(record, spec, wanted.contents)
     return dataclasses.replace(wanted, spec=spec, contents=contents)
 
 
-def _refuse_used(wanted: Wanted, services: Iterable[ServiceSpec], *, is_for_long: bool) -> None:
-    for section, used in _used(services).items():
-        if found := sorted(_named(wanted, section) & used.keys()):
+def _refuse_removal_in_use(
+    wanted: Wanted, services: Iterable[ServiceSpec], *, is_for_long: bool
+) -> None:
+    for section, used in _used_entries(services).items():
+        if in_use := sorted(_removed_in_section(wanted, section) & used.keys()):
             by = "service" if is_for_long else "tasks that are ending of service"
             raise FailedPrecondition(
-                f"{section}.{found[0]} is in use by {by} {used[found[0]]}",
+                f"{section}.{in_use[0]} is in use by {by} {used[in_use[0]]}",
                 retryable=not is_for_long,
                 hint="remove it there first" if is_for_long else "try again",
-                context={"field": f"{section}.{found[0]}"},
+                context={"field": f"{section}.{in_use[0]}"},
             )
 
 
-def _named(wanted: Wanted, section: str) -> frozenset[str]:
-    """Return what of a section is removed."""
-    found = (path.partition(".") for path in wanted.removed)
-    return frozenset(name for own, _, name in found if own == section)
+def _removed_in_section(wanted: Wanted, section: str) -> frozenset[str]:
+    """Return the names that the apply removes from a section."""
+    parts = (path.partition(".") for path in wanted.removed)
+    return frozenset(name for path_section, _, name in parts if path_section == section)
 
 
-def _left(entries: tuple[_Entry, ...], removed: Collection[str]) -> tuple[_Entry, ...]:
+def _without_keys(entries: tuple[_Entry, ...], removed: Collection[str]) -> tuple[_Entry, ...]:
     return tuple(entry for entry in entries if entry.key not in removed)
 
 
-def _used(services: Iterable[ServiceSpec]) -> dict[str, dict[str, str]]:
-    """Return what services use, by section and key, with the name of one that does."""
-    found: dict[str, dict[str, str]] = {
+def _used_entries(services: Iterable[ServiceSpec]) -> dict[str, dict[str, str]]:
+    """Return the entries that services use, by section and key, with one user's name each."""
+    used: dict[str, dict[str, str]] = {
         "networks": {}, "volumes": {}, "configs": {}, "secrets": {}
     }  # fmt: skip
     for service in services:
         container = service.task.container
-        volumes = [each for each in container.mounts if each.kind is MountKind.VOLUME]
-        found["volumes"] |= {each.source: service.name for each in volumes}
-        found["networks"] |= {each.network: service.name for each in service.task.networks}
-        found["configs"] |= {each.source: service.name for each in container.configs}
-        found["secrets"] |= {each.source: service.name for each in container.secrets}
-    return found
+        volumes = [mount for mount in container.mounts if mount.kind is MountKind.VOLUME]
+        used["volumes"] |= {mount.source: service.name for mount in volumes}
+        used["networks"] |= {
+            attachment.network: service.name for attachment in service.task.networks
+        }
+        used["configs"] |= {mount.source: service.name for mount in container.configs}
+        used["secrets"] |= {mount.source: service.name for mount in container.secrets}
+    return used
 
 
-def _prepared(
+def _prepare_services(
     snapshot: Snapshot,
     spec: ProjectSpec,
     before: Mapping[str, ServiceRecord],
@@ -278,7 +296,7 @@ def _prepared(
     }
 
 
-def _effects(
+def _diff_services(
     record: ProjectRecord | None,
     before: Mapping[str, ServiceRecord],
     spec: ProjectSpec,
@@ -288,7 +306,9 @@ def _effects(
     """Return what happens to each service that changes, and why."""
     old = None
     if record is not None:
-        old = _comparable(record.spec, (each.spec for each in before.values()), record.contents)
+        old = _comparable(
+            record.spec, (service.spec for service in before.values()), record.contents
+        )
     return service_changes(old, _comparable(without_bytes(spec), asked.values(), contents))
 
 
@@ -301,17 +321,17 @@ def _comparable(
         spec,
         services=tuple(sorted(services, key=lambda service: service.name)),
         configs=tuple(
-            dataclasses.replace(each, content=digests.get((ContentKind.CONFIG, each.key), b""))
-            for each in spec.configs
+            dataclasses.replace(config, content=digests.get((ContentKind.CONFIG, config.key), b""))
+            for config in spec.configs
         ),
         secrets=tuple(
-            dataclasses.replace(each, content=digests.get((ContentKind.SECRET, each.key), b""))
-            for each in spec.secrets
+            dataclasses.replace(secret, content=digests.get((ContentKind.SECRET, secret.key), b""))
+            for secret in spec.secrets
         ),
     )
 
 
-def _restarted(services: Iterable[ServiceSpec], replaced: Iterable[str]) -> set[str]:
+def _dependents_to_restart(services: Iterable[ServiceSpec], replaced: Iterable[str]) -> set[str]:
     """Return the services to restart because one that they depend on (`restart: true`) is replaced.
 
     Args:
@@ -323,20 +343,20 @@ def _restarted(services: Iterable[ServiceSpec], replaced: Iterable[str]) -> set[
         for dependency in service.depends_on:
             if dependency.restart:
                 dependents.setdefault(dependency.service, set()).add(service.name)
-    found: set[str] = set()
+    to_restart: set[str] = set()
     due = list(replaced)
     while due:
-        fresh = dependents.get(due.pop(), set()) - found
-        found |= fresh
+        fresh = dependents.get(due.pop(), set()) - to_restart
+        to_restart |= fresh
         due += fresh
-    return found
+    return to_restart
 
 
 def has_failed(snapshot: Snapshot, key: ServiceKey) -> bool:
-    """Return whether a service's newest revision was given up, or a slot of the job has failed.
+    """Return whether a service's newest rollout was abandoned, or a slot of the job has failed.
 
-    Whoever applies the same file again then has mended the cause (a missing image, a database that
-    was down) and wants another try: the service is replaced although nothing in it has changed.
+    A user who then applies the same file has fixed the cause (a missing image, a database that was
+    down) and wants a retry: the service is replaced although nothing in it has changed.
     """
     record = snapshot.services.get(key)
     if record is None:
@@ -345,7 +365,7 @@ def has_failed(snapshot: Snapshot, key: ServiceKey) -> bool:
     if (
         rollout is not None
         and rollout.to_revision == record.revision
-        and rollout.state in _GIVEN_UP
+        and rollout.state in _ABANDONED_ROLLOUT_STATES
     ):
         return True
     return record.spec.mode.kind in JOB_KINDS and any(
@@ -356,7 +376,7 @@ def has_failed(snapshot: Snapshot, key: ServiceKey) -> bool:
     )
 
 
-def _edit(
+def _service_edit(
     old: ServiceRecord | None,
     service: ServiceSpec,
     effect: tuple[ChangeKind, tuple[SpecChange, ...]] | None,
@@ -369,28 +389,28 @@ def _edit(
     if effect is None and not is_forced:
         return ServiceEdit(ChangeKind.UNCHANGED)
     kind, changes = effect or (ChangeKind.REPLACED, ())
-    # An older revision may look alike whose tasks run still, or are to come back.
-    has_other_content = any(_CONTENT.fullmatch(each.path) for each in changes)
-    is_alike = has_other_content or _looks_alike(service, old.spec)
+    # An older revision that still runs, or may be restored, could have an identical task spec.
+    has_other_content = any(_CONTENT_PATH.fullmatch(change.path) for change in changes)
+    is_alike = has_other_content or _has_same_task_spec(service, old.spec)
     if is_forced or (kind is ChangeKind.REPLACED and is_alike):
         kind = ChangeKind.REPLACED
-        # Programs of Docker Swarm choose the number, and expect to read it again.
+        # Swarm API clients choose the number, and expect to read it back.
         service = _with_force(service, max(service.task.force, old.spec.task.force + 1))
     return ServiceEdit(kind, service, changes, is_restart=effect is None)
 
 
-def _looks_alike(service: ServiceSpec, old: ServiceSpec) -> bool:
-    """Return whether only the counter of restarts can tell that a service's tasks are replaced.
+def _has_same_task_spec(service: ServiceSpec, old: ServiceSpec) -> bool:
+    """Return whether the task spec is unchanged, so that only `force` can trigger a replacement.
 
-    A changed content, volume or kind of service is not part of what makes a task.
+    A changed config, secret, volume or service mode is not part of the task spec.
     """
     return dataclasses.replace(service.task, restart=old.task.restart) == old.task
 
 
-def _still_run(snapshot: Snapshot, project: str, call: Call) -> list[ServiceSpec]:
-    """Return what tasks of the project run beside what is asked for, or may be rolled back to."""
+def _specs_in_use(snapshot: Snapshot, project: str, call: Call) -> list[ServiceSpec]:
+    """Return the specs that the project's tasks run now, or may be rolled back to."""
     services = services_of(snapshot, project, with_runs=True)
-    found = [record.spec for record in services.values()]
+    specs = [record.spec for record in services.values()]
     for (key, number), record in snapshot.revisions.items():
         if key.project != project:
             continue
@@ -398,28 +418,28 @@ def _still_run(snapshot: Snapshot, project: str, call: Call) -> list[ServiceSpec
         is_open = rollout is not None and rollout.state is not RolloutState.COMPLETED
         is_way_back = is_open and rollout is not None and rollout.from_revision == number
         if is_way_back or (call.in_use is not None and number in call.in_use(key)):
-            found.append(record.spec)
-    return found
+            specs.append(record.spec)
+    return specs
 
 
-def _merged(
+def _merge_project_spec(
     record: ProjectRecord | None,
     spec: ProjectSpec,
     others: Iterable[ServiceSpec],
     *,
     has_kept: bool,
 ) -> ProjectSpec:
-    """Return the project's own part, with the old networks and so on that others still need.
+    """Return the project-level spec, keeping old networks, configs and secrets that are in use.
 
-    Old volumes only for services that are kept: those of the project go with `down --volumes`.
+    Old volumes stay only if some services are kept; `down --volumes` removes a project's volumes.
     """
     new = without_bytes(spec)
     if record is None:
         return new
     old, tasks = record.spec, [other.task for other in others]
-    networks = {each.network for task in tasks for each in task.networks}
-    configs = {each.source for task in tasks for each in task.container.configs}
-    secrets = {each.source for task in tasks for each in task.container.secrets}
+    networks = {attachment.network for task in tasks for attachment in task.networks}
+    configs = {mount.source for task in tasks for mount in task.container.configs}
+    secrets = {mount.source for task in tasks for mount in task.container.secrets}
     return dataclasses.replace(
         new,
         networks=_union(tuple(n for n in old.networks if n.key in networks), new.networks),
@@ -442,8 +462,8 @@ def _merged_contents(
     """Return the contents of a project, with the old ones of entries that only stay."""
     named = {(ref.kind, ref.key) for ref in contents}
     stay = {
-        *((ContentKind.CONFIG, each.key) for each in spec.configs),
-        *((ContentKind.SECRET, each.key) for each in spec.secrets),
+        *((ContentKind.CONFIG, config.key) for config in spec.configs),
+        *((ContentKind.SECRET, secret.key) for secret in spec.secrets),
     } - named
     old = record.contents if record else ()
     return (*contents, *(ref for ref in old if (ref.kind, ref.key) in stay))
@@ -455,7 +475,7 @@ def _merged_contents(
 def remove_project(
     snapshot: Snapshot, project: str, call: Call, *, remove_volumes: bool, tasks: int = 0
 ) -> Draft:
-    """Let all services of a project end; its record goes when its last task has ended.
+    """Remove all services of a project; its record is deleted when its last task has stopped.
 
     Args:
         snapshot: The store as it is.
@@ -467,7 +487,7 @@ def remove_project(
     Raises:
         DrayError: It does not exist, or has another revision.
     """
-    _current(snapshot, check_project_name(project), call)
+    _current_project(snapshot, check_project_name(project), call)
     record = find_project(snapshot, project)
     after = dataclasses.replace(
         record, is_removing=True, undo=None, remove_volumes=remove_volumes or record.remove_volumes
@@ -494,7 +514,7 @@ def scale_services(
     Raises:
         DrayError: A service does not exist or cannot be scaled, or a number is out of range.
     """
-    record = _existing(snapshot, project, call)
+    record = _writable_project(snapshot, project, call)
     if not replicas:
         raise InvalidRequest("no service is named", hint="write it as SERVICE=REPLICAS")
     edits = {}
@@ -507,9 +527,11 @@ def scale_services(
         if spec == old:
             edits[name] = ServiceEdit(ChangeKind.UNCHANGED)
         else:
-            told = SpecChange("deploy.replicas", str(old.mode.replicas), str(wanted))
-            edits[name] = ServiceEdit(ChangeKind.UPDATED, spec, (told,))
-    return project_draft(snapshot, call, record, edits, _listing(ScaleServicesResponse))
+            change = SpecChange("deploy.replicas", str(old.mode.replicas), str(wanted))
+            edits[name] = ServiceEdit(ChangeKind.UPDATED, spec, (change,))
+    return project_draft(
+        snapshot, call, record, edits, _services_reply_maker(ScaleServicesResponse)
+    )
 
 
 def _check_scale(spec: ServiceSpec, replicas: int) -> None:
@@ -541,20 +563,26 @@ def restart_services(
     Raises:
         DrayError: A service does not exist, or is the run of a job.
     """
-    record = _existing(snapshot, project, call)
-    own = {name: each.spec for name, each in services_of(snapshot, project).items()}
+    record = _writable_project(snapshot, project, call)
+    specs = {
+        name: service_record.spec for name, service_record in services_of(snapshot, project).items()
+    }
     for name in services:
         run = find_service(snapshot, project, name).spec.dray.run
         if run is not None:
             raise InvalidRequest(f"{name} is a run of a job", hint=f"start {run.job} again instead")
-    named = set(services) or set(own)
+    named = set(services) or set(specs)
     edits = {
         name: ServiceEdit(
-            ChangeKind.REPLACED, _with_force(own[name], own[name].task.force + 1), is_restart=True
+            ChangeKind.REPLACED,
+            _with_force(specs[name], specs[name].task.force + 1),
+            is_restart=True,
         )
-        for name in named | _restarted(own.values(), named)
+        for name in named | _dependents_to_restart(specs.values(), named)
     }
-    return project_draft(snapshot, call, record, edits, _listing(RestartServicesResponse))
+    return project_draft(
+        snapshot, call, record, edits, _services_reply_maker(RestartServicesResponse)
+    )
 
 
 def revert_service(
@@ -573,7 +601,7 @@ def revert_service(
     Raises:
         DrayError: The service or the revision does not exist, or the service has another one.
     """
-    record = _existing(snapshot, project, dataclasses.replace(call, if_revision=None))
+    record = _writable_project(snapshot, project, dataclasses.replace(call, if_revision=None))
     newest = find_service(snapshot, project, service)
     check_revision(f"service {project}/{service}", call.if_revision, newest.revision)
     older = _revision_before(snapshot, newest, to_revision, call)
@@ -587,7 +615,7 @@ def revert_service(
     edit = ServiceEdit(ChangeKind.UNCHANGED)
     if service in changed:
         kind, changes = changed[service]
-        if kind is ChangeKind.REPLACED and _looks_alike(prepared, newest.spec):
+        if kind is ChangeKind.REPLACED and _has_same_task_spec(prepared, newest.spec):
             prepared = _with_force(prepared, newest.spec.task.force + 1)
         edit = ServiceEdit(kind, prepared, changes, older.revision)
     return project_draft(
@@ -613,7 +641,7 @@ def _revision_before(
     name = f"{newest.project}/{newest.spec.name}"
     kept = Outcomes(snapshot, call.observed_outcome).history(newest)
     rollout = snapshot.rollouts.get(ServiceKey(newest.project, newest.spec.name))
-    if rollout is not None and _is_between(rollout):
+    if rollout is not None and _is_awaiting_decision(rollout):
         before = find_revision(snapshot, newest, rollout.from_revision)
         if before.outcome is not RevisionOutcome.FAILED:
             return before
@@ -631,8 +659,8 @@ def _revision_before(
     return target
 
 
-def _is_between(rollout: RolloutVerdict) -> bool:
-    """Return whether two revisions run, and somebody decides which stays."""
+def _is_awaiting_decision(rollout: RolloutVerdict) -> bool:
+    """Return whether a rollout is paused or in a canary step, so that two revisions run."""
     is_by_degrees = rollout.canary is not None and rollout.canary.step > 0
     is_running = rollout.state is RolloutState.RUNNING and is_by_degrees
     return is_running or rollout.state is RolloutState.PAUSED
@@ -652,7 +680,7 @@ def _check_references(project: ProjectSpec, service: ServiceSpec) -> None:
 # --- shared ---
 
 
-def _current(snapshot: Snapshot, project: str, call: Call) -> ProjectRecord | None:
+def _current_project(snapshot: Snapshot, project: str, call: Call) -> ProjectRecord | None:
     """Return a project as it is, if there is one.
 
     Raises:
@@ -665,13 +693,13 @@ def _current(snapshot: Snapshot, project: str, call: Call) -> ProjectRecord | No
     return snapshot.projects.get(project)
 
 
-def _existing(snapshot: Snapshot, project: str, call: Call) -> ProjectRecord:
+def _writable_project(snapshot: Snapshot, project: str, call: Call) -> ProjectRecord:
     """Return a project that can be changed.
 
     Raises:
         DrayError: It does not exist, is being removed, or is not what the caller has read.
     """
-    _current(snapshot, check_project_name(project), call)
+    _current_project(snapshot, check_project_name(project), call)
     record = find_project(snapshot, project)
     _refuse_removing(record)
     return record
@@ -684,13 +712,13 @@ def _refuse_removing(record: ProjectRecord | None) -> None:
         )
 
 
-def _listing(reply: type[Any]) -> ReplyMaker:
-    """Return what makes a reply with the project's revision and one entry a service."""
+def _services_reply_maker(reply: type[Any]) -> ReplyMaker:
+    """Return a function that builds a response with the revision and one entry per service."""
     return lambda revision, changes: reply(revision=revision, services=changes)
 
 
 def _with_force(service: ServiceSpec, force: int) -> ServiceSpec:
-    """Return a service with that counter of restarts: tasks of another one are replaced."""
+    """Return a service with a `force` counter; changing it replaces all tasks."""
     if service.task.force == force:
         return service
     return dataclasses.replace(service, task=dataclasses.replace(service.task, force=force))

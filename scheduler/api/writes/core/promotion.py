@@ -1,4 +1,4 @@
-"""Has a canary update go on because somebody says so."""
+"""Drafts the write of `dray promote`, which advances a canary or blue-green update."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ __all__ = ["promote_service"]
 
 
 def promote_service(snapshot: Snapshot, project: str, service: str, call: Call) -> Draft:
-    """Have the leader leave the step that an update is at.
+    """Ask the leader to promote an update past its current step.
 
     Raises:
         DrayError: The service does not exist, has another revision than `call.if_revision`, or no
@@ -38,9 +38,9 @@ def promote_service(snapshot: Snapshot, project: str, service: str, call: Call) 
             f"{project}/{service} has no canary or blue-green update in progress",
             hint=f"`dray history {project}/{service}` shows which revision runs",
         )
-    said = Promotion(service, rollout.to_revision, rollout.canary.step)
-    others = (each for each in record.promotions if each.service != service)
-    promotions = tuple(sorted((*others, said), key=lambda each: each.service))
+    promotion = Promotion(service, rollout.to_revision, rollout.canary.step)
+    others = (entry for entry in record.promotions if entry.service != service)
+    promotions = tuple(sorted((*others, promotion), key=lambda entry: entry.service))
     return project_draft(
         snapshot,
         dataclasses.replace(call, if_revision=None),

@@ -1,4 +1,4 @@
-"""Computes the changes when somebody starts a run of a job, or stops one."""
+"""Drafts the writes that start a job run on demand, or stop one."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from dray.views import RunOptions, RunServiceResponse, StopRunResponse
 __all__ = ["run_service", "stop_run"]
 
 RUNS_MAX: Final = 100  # of one service at a time
-COMMAND_BYTES_MAX: Final = 131_072  # with its arguments and variables: what Linux takes of one
+COMMAND_BYTES_MAX: Final = 131_072  # Linux's limit for one argument, applied to all words
 
 
 def run_service(
     snapshot: Snapshot, project: str, service: str, options: RunOptions, call: Call
 ) -> Draft:
-    """Make a run of a job, or of a service once more.
+    """Start a run of a job, or a one-off run of a service.
 
     Raises:
         DrayError: The service does not exist, or the run is refused.
@@ -46,19 +46,23 @@ def run_service(
     _check_count(snapshot, job)
     run = JobRun(service, free_number(snapshot, job))
     asked = dataclasses.replace(record, spec=asked_of(record.spec, options), by=call.by)
-    made = dataclasses.replace(run_of(asked, run, call.now_unix_s), request_id=call.request_id)
-    task = dataclasses.replace(made.spec.task, container_name=options.name)
-    made = dataclasses.replace(made, spec=dataclasses.replace(made.spec, task=task))
-    key = ServiceKey(project, made.spec.name)
-    after = dataclasses.replace(snapshot, services={**snapshot.services, key: made})
+    run_record = dataclasses.replace(
+        run_of(asked, run, call.now_unix_s), request_id=call.request_id
+    )
+    task = dataclasses.replace(run_record.spec.task, container_name=options.name)
+    run_record = dataclasses.replace(
+        run_record, spec=dataclasses.replace(run_record.spec, task=task)
+    )
+    key = ServiceKey(project, run_record.spec.name)
+    after = dataclasses.replace(snapshot, services={**snapshot.services, key: run_record})
     compares = [Compare(project_key(project), CompareField.MOD_REVISION, revision)]
-    operations: list[Operation] = [_put(key, made)]
+    operations: list[Operation] = [_put(key, run_record)]
     user = snapshot.users.get(call.by)
     if takes_quota(snapshot, after, project, user) and user is not None:
         operations.append(Put(user_key(user.name), encode(user)))
-        compares.append(_same(snapshot, user_key(user.name)))
-    compares.append(_same(snapshot, service_key(key)))
-    reply = RunServiceResponse(run=made.spec.name, number=run.number)
+        compares.append(_compare_unchanged(snapshot, user_key(user.name)))
+    compares.append(_compare_unchanged(snapshot, service_key(key)))
+    reply = RunServiceResponse(run=run_record.spec.name, number=run.number)
     return Draft(tuple(compares), tuple(operations), after, reply, project)
 
 
@@ -75,7 +79,7 @@ def stop_run(snapshot: Snapshot, project: str, name: str, call: Call) -> Draft:
     run = record.spec.dray.run if record is not None else None
     if record is None or run is None:
         raise NotFound(f"run {name!r:.100} of project {project} is not running", hint="`dray jobs`")
-    same = (_same(snapshot, service_key(key)),)
+    same = (_compare_unchanged(snapshot, service_key(key)),)
     if run.stopped:
         return Draft(same, (), snapshot, StopRunResponse(), project)
     stopped = dataclasses.replace(run, stopped=f"{call.by or 'somebody'} stopped it")
@@ -92,7 +96,7 @@ def _put(key: ServiceKey, record: ServiceRecord) -> Put:
     return Put(service_key(key), value)
 
 
-def _same(snapshot: Snapshot, key: str) -> Compare:
+def _compare_unchanged(snapshot: Snapshot, key: str) -> Compare:
     revision = snapshot.mod_revisions.get(key, StoreRevision(0))
     return Compare(key, CompareField.MOD_REVISION, revision)
 
@@ -106,10 +110,10 @@ def _check_options(snapshot: Snapshot, project: str, options: RunOptions) -> Non
             f"the limit is {COMMAND_BYTES_MAX}",
             context={"field": "options"},
         )
-    for each in options.environment:
-        if each.startswith("=") or "=" not in each:
+    for variable in options.environment:
+        if variable.startswith("=") or "=" not in variable:
             raise InvalidRequest(
-                f"{each[:100]!r} is not a variable with a value",
+                f"{variable[:100]!r} is not a variable with a value",
                 hint="write it as NAME=value",
                 context={"field": "options.environment"},
             )
@@ -124,7 +128,9 @@ def _check_options(snapshot: Snapshot, project: str, options: RunOptions) -> Non
 
 def _check_count(snapshot: Snapshot, job: ServiceKey) -> None:
     runs = (
-        each.spec.dray.run for each in snapshot.services.values() if each.project == job.project
+        record.spec.dray.run
+        for record in snapshot.services.values()
+        if record.project == job.project
     )
     count = sum(run is not None and run.job == job.service for run in runs)
     if count >= RUNS_MAX:

@@ -1,4 +1,4 @@
-"""Turns a change of one project into one transaction, and into the store as it would be afterwards.
+"""Turns a change to one project into one store transaction, and the resulting snapshot.
 
 Every write of a project compares the revision of the project's record and writes that record, so
 that the writes of a project follow one another, whichever scheduler makes them. Addresses are keys
@@ -70,10 +70,10 @@ __all__ = ["REVISIONS_BYTES_MAX", "ReplyMaker", "ServiceEdit", "project_draft"]
 
 COUNTERS_MAX: Final = 10_000  # services that a project ever had and whose numbers are remembered
 REVISIONS_BYTES_MAX: Final = 268_435_456  # of all kept environments of a project, or two revisions
-_OPERATIONS_MAX: Final = TXN_KEYS_MAX - 1  # one is the answer's
-_BYTES_MAX: Final = 983_040  # of a transaction's 1 MiB; the rest is the answer's
+_OPERATIONS_MAX: Final = TXN_KEYS_MAX - 1  # one stores the response
+_BYTES_MAX: Final = 983_040  # of a transaction's 1 MiB; the rest is for the response
 _RECORD_BYTES_MAX: Final = 655_360  # a project without its services, beside a long answer
-_STATIC_MAX: Final = 100  # addresses that files name, of one change: they are compared with it
+_STATIC_ADDRESSES_MAX: Final = 100  # in one change; each needs a comparison in its transaction
 
 ReplyMaker = Callable[[int, tuple[ServiceChange, ...]], Any]
 """Makes a reply of the project's revision (0: that of the commit) and what happens to services."""
@@ -126,7 +126,7 @@ def project_draft(
 
 
 class _ProjectWrite:
-    """The keys that a change of one project writes, as they are gathered."""
+    """Collects the store writes of a change to one project."""
 
     def __init__(self, snapshot: Snapshot, project: str, call: Call) -> None:
         self._snapshot = snapshot
@@ -135,10 +135,10 @@ class _ProjectWrite:
         self._record = snapshot.projects.get(project)
         self._revision = snapshot.mod_revisions.get(project_key(project), StoreRevision(0))
         counters = self._record.counters if self._record else ()
-        self._numbers = {each.service: each.service_revision for each in counters}
-        self._services: dict[ServiceKey, ServiceRecord | None] = {}  # that change; None: it ends
+        self._numbers = {counter.service: counter.service_revision for counter in counters}
+        self._services: dict[ServiceKey, ServiceRecord | None] = {}  # changed ones; None: removed
         self._encoded: dict[ServiceKey, bytes | None] = {}  # of new revisions, where it is certain
-        self._vips: dict[str, ServiceKey | None] = {}  # that change hands; None: nobody's
+        self._vips: dict[str, ServiceKey | None] = {}  # new owners; None: released
         self._has_new_ports = False  # or routes
         self._takes_quota = False
         self._outcomes = Outcomes(snapshot, call.observed_outcome)
@@ -146,7 +146,7 @@ class _ProjectWrite:
     # --- services ---
 
     def add(self, name: str, edit: ServiceEdit) -> ServiceChange:
-        """Take in what happens to a service, and return it as the reply has it."""
+        """Add the edit of a service, and return its entry for the response."""
         key = ServiceKey(self._project, name)
         old = self._snapshot.services.get(key)
         before = old.revision if old else 0
@@ -172,17 +172,19 @@ class _ProjectWrite:
             number,
             self._call.now_unix_s,
             self._call.request_id,
-            self._vip(key, old.vip if old else "", spec),
+            self._assign_vip(key, old.vip if old else "", spec),
             edit.reverted_from,
             self._call.by,
             edit.is_restart,
         )
-        self._encoded[key] = _checked(record)
+        self._encoded[key] = _validate_and_encode(record)
         self._services[key] = record
-        self._has_new_ports |= not _claims(spec) <= (_claims(old.spec) if old else set())
+        self._has_new_ports |= not _exclusive_claims(spec) <= (
+            _exclusive_claims(old.spec) if old else set()
+        )
         return number
 
-    def _vip(self, key: ServiceKey, old: str, spec: ServiceSpec) -> str:
+    def _assign_vip(self, key: ServiceKey, old: str, spec: ServiceSpec) -> str:
         """Return the virtual address that a service has from now on; empty: none."""
         if not has_vip(spec):
             if old:
@@ -201,22 +203,22 @@ class _ProjectWrite:
         self, record: ProjectRecord, changes: tuple[ServiceChange, ...], reply_of: ReplyMaker
     ) -> Draft:
         """Return the whole write."""
-        same = Compare(project_key(self._project), CompareField.MOD_REVISION, self._revision)
+        unchanged = Compare(project_key(self._project), CompareField.MOD_REVISION, self._revision)
         if not self._services and record == self._record:
             reply = reply_of(self._revision, changes)
-            return Draft((same,), (), self._snapshot, reply, self._project)
-        in_use = self._call.in_use or self._kept
+            return Draft((unchanged,), (), self._snapshot, reply, self._project)
+        in_use = self._call.in_use or self._kept_revisions
         # An address that was just chosen may be one that was taken for the service before.
         static = claims(self._snapshot, self._project, self._services, in_use)
         self._vips = {**static, **self._vips}
-        written = self._stamped(record)
-        after = self._after(written)
+        written = self._with_metadata(record)
+        after = self._resulting_snapshot(written)
         user = self._snapshot.users.get(self._call.by)
         self._takes_quota = takes_quota(self._snapshot, after, self._project, user)
         put = Put(project_key(self._project), encode(written))
         if len(put.value) > _RECORD_BYTES_MAX and written.undo is not None:  # it is dispensable
             written = dataclasses.replace(written, undo=None)
-            put, after = Put(put.key, encode(written)), self._after(written)
+            put, after = Put(put.key, encode(written)), self._resulting_snapshot(written)
         if len(put.value) > _RECORD_BYTES_MAX:
             raise ResourceExhausted(
                 f"project {self._project} has {len(put.value)} bytes without its services; "
@@ -228,13 +230,13 @@ class _ProjectWrite:
             )
         environments = Environments(self._snapshot, self._project, self._services)
         services = self._service_writes(environments)
-        outdated = chain(self._old_revisions(after), self._old_contents(written))
+        outdated = chain(self._prune_revisions(after), self._prune_contents(written))
         guards = [Put(PORTS, self._project.encode())] if self._has_new_ports else []
         if user is not None and self._takes_quota:
             guards.append(Put(user_key(user.name), encode(user)))
         operations = (put, *guards, *services, *self._address_writes(self._vips))
         draft = Draft(
-            (same, *self._compares(self._vips)),
+            (unchanged, *self._compares(self._vips)),
             operations,
             after,
             reply_of(0, changes),
@@ -246,7 +248,7 @@ class _ProjectWrite:
             return dataclasses.replace(draft, operations=(*operations, *spare))
         return self._split(draft, (put, *guards), (*services, *outdated))
 
-    def _stamped(self, record: ProjectRecord) -> ProjectRecord:
+    def _with_metadata(self, record: ProjectRecord) -> ProjectRecord:
         """Return the project's record with its revision counters, times and call."""
         counters = tuple(
             RevisionCounter(name, ServiceRevision(number))
@@ -271,31 +273,35 @@ class _ProjectWrite:
     def _split(
         self, draft: Draft, first: tuple[Operation, ...], others: tuple[Operation, ...]
     ) -> Draft:
-        """Return a write that is too large for one transaction as several that hold at once.
+        """Split an oversized write into staged parts that take effect atomically.
 
-        Virtual addresses are taken ahead: there may be thousands. Addresses that files name are
-        compared and written with the project, since others may ask for them at any time.
+        Virtual IPs are reserved beforehand, since there may be thousands. Static addresses are
+        compared and written with the project, since other writes may request them at any time.
         """
-        own = {each.vip for each in self._services.values() if each is not None}
+        new_vips = {record.vip for record in self._services.values() if record is not None}
         before = map(self._snapshot.services.get, self._services)
         released = {old.vip for old in before if old is not None}
         taken: dict[str, ServiceKey | None] = {}
         given_up: dict[str, ServiceKey | None] = {}
         named: dict[str, ServiceKey | None] = {}
         for address, owner in self._vips.items():
-            if address in own:
+            if address in new_vips:
                 taken[address] = owner
             elif owner is None and address in released:
                 given_up[address] = owner
             else:
                 named[address] = owner
-        if len(named) > _STATIC_MAX:
+        if len(named) > _STATIC_ADDRESSES_MAX:
             raise ResourceExhausted(
                 f"{len(named)} addresses that files name (`ipv4_address`) change at once; "
-                f"the limit is {_STATIC_MAX}",
+                f"the limit is {_STATIC_ADDRESSES_MAX}",
                 hint="deploy some of the services first: `dray up SERVICE…`",
             )
-        puts = {each.key: each for each in self._address_writes(taken) if isinstance(each, Put)}
+        puts = {
+            operation.key: operation
+            for operation in self._address_writes(taken)
+            if isinstance(operation, Put)
+        }
         return dataclasses.replace(
             draft,
             compares=(draft.compares[0], *self._compares(named)),
@@ -327,7 +333,7 @@ class _ProjectWrite:
         operations: list[Operation] = []
         for key, record in self._services.items():
             old = self._snapshot.services.get(key)
-            if old is not None:  # its tasks still run it, and people may want it back
+            if old is not None:  # its tasks still run it, and users may revert to it
                 value = environments.encoded(self._outcomes.judged(old))
                 operations.append(Put(revision_key(key, old.revision), value))
             if record is None:
@@ -345,7 +351,7 @@ class _ProjectWrite:
             for address, owner in addresses.items()
         ]
 
-    def _after(self, written: ProjectRecord) -> Snapshot:
+    def _resulting_snapshot(self, written: ProjectRecord) -> Snapshot:
         """Return the store as it would be."""
         services = dict(self._snapshot.services)
         revisions = dict(self._snapshot.revisions)
@@ -362,7 +368,7 @@ class _ProjectWrite:
 
     # --- what is deleted ---
 
-    def _old_revisions(self, after: Snapshot) -> Iterator[Operation]:
+    def _prune_revisions(self, after: Snapshot) -> Iterator[Operation]:
         """Yield the removal of revisions that are not kept; the next write finds more.
 
         Those beyond the cluster's number, and all of services that are gone; but never one that a
@@ -376,42 +382,42 @@ class _ProjectWrite:
             if slot.project == self._project:
                 ended.setdefault(slot.service_key, set()).add(verdict.service_revision)
         undo = after.projects[self._project].undo
-        undone = {each.service: each.service_revision for each in undo.services} if undo else {}
-        for key, numbers in self._older.items():
+        undone = {entry.service: entry.service_revision for entry in undo.services} if undo else {}
+        for key, numbers in self._older_revisions.items():
             newest = self._snapshot.services.get(key)
-            kept = [each for each in numbers if newest is None or each != newest.revision]
-            more = len(kept) - self._older_kept(key)
+            kept = [older for older in numbers if newest is None or older != newest.revision]
+            more = len(kept) - self._older_revisions_to_keep(key)
             if more <= 0:
                 continue
             rollout = self._snapshot.rollouts.get(key)
             needed = {*in_use(key), *((rollout.from_revision,) if rollout else ())}
             needed |= {*ended.get(key, ()), undone.get(key.service, 0)}
-            needed |= self._way_back(after, key)
+            needed |= self._revert_target_revisions(after, key)
             for number in sorted(kept)[:more]:
                 if number not in needed:
                     yield Delete(revision_key(key, number))
 
-    def _way_back(self, after: Snapshot, key: ServiceKey) -> set[int]:
-        """Return the revision that a revert needs after a row of failed ones, if there is one."""
+    def _revert_target_revisions(self, after: Snapshot, key: ServiceKey) -> set[int]:
+        """Return the revision that a revert needs after consecutive failed ones, if any."""
         newest, replaced = after.services.get(key), self._snapshot.services.get(key)
         if newest is None:
             return set()
-        numbers = {*self._older[key], *((replaced.revision,) if replaced else ())}
+        numbers = {*self._older_revisions[key], *((replaced.revision,) if replaced else ())}
         older = (after.revisions[key, n] for n in sorted(numbers - {newest.revision}, reverse=True))
         target = last_served([newest, *older])
         return set() if target is None else {target.revision}
 
-    def _older_kept(self, key: ServiceKey) -> int:
+    def _older_revisions_to_keep(self, key: ServiceKey) -> int:
         """Return how many of the stored older revisions of a service stay."""
         if self._services.get(key, self._snapshot.services.get(key)) is None:
             return 0
         newest_ones = 2 if self._services.get(key) and key in self._snapshot.services else 1
-        kept_max = min(self._snapshot.cluster.limits.revisions_max, self._affordable)
+        kept_max = min(self._snapshot.cluster.limits.revisions_max, self._affordable_revisions)
         return max(0, kept_max - newest_ones)
 
     @cached_property
-    def _affordable(self) -> int:
-        """How many revisions of each service the store has room for, with large environments."""
+    def _affordable_revisions(self) -> int:
+        """How many revisions of each service fit in the store, given large environments."""
         snapshot = self._snapshot
         names = services_of(snapshot, self._project)
         keys = (service_key(ServiceKey(self._project, name)) for name in names)
@@ -420,7 +426,7 @@ class _ProjectWrite:
         return max(2, REVISIONS_BYTES_MAX // max(1, size_bytes))
 
     @cached_property
-    def _older(self) -> dict[ServiceKey, list[ServiceRevision]]:
+    def _older_revisions(self) -> dict[ServiceKey, list[ServiceRevision]]:
         """The numbers of the older revisions that the project's services have."""
         numbers: dict[ServiceKey, list[ServiceRevision]] = {}
         for key, number in self._snapshot.revisions:
@@ -428,11 +434,11 @@ class _ProjectWrite:
                 numbers.setdefault(key, []).append(number)
         return numbers
 
-    def _kept(self, key: ServiceKey) -> set[int]:
+    def _kept_revisions(self, key: ServiceKey) -> set[int]:
         """Return the older revisions of a service that are kept: any of them may be in use."""
-        return set(self._older.get(key, ()))
+        return set(self._older_revisions.get(key, ()))
 
-    def _old_contents(self, written: ProjectRecord) -> Iterator[Operation]:
+    def _prune_contents(self, written: ProjectRecord) -> Iterator[Operation]:
         """Yield the removal of contents that neither the project nor what it was before needs.
 
         What was stored after the project's last write may be another call's, which has yet to
@@ -451,7 +457,7 @@ class _ProjectWrite:
                 yield Delete(key)
 
 
-def _checked(record: ServiceRecord) -> bytes | None:
+def _validate_and_encode(record: ServiceRecord) -> bytes | None:
     """Refuse a service that is too large; return its stored form if its environment is small.
 
     Raises:
@@ -459,7 +465,7 @@ def _checked(record: ServiceRecord) -> bytes | None:
     """
     name = record.spec.name
     variables = environment_of(record)
-    if any(not each.name for each in variables):
+    if any(not variable.name for variable in variables):
         field = f"services.{name}.environment"
         raise InvalidRequest(f"{field} has a variable without a name", context={"field": field})
     apart_bytes = environment_bytes(variables)
@@ -471,7 +477,7 @@ def _checked(record: ServiceRecord) -> bytes | None:
     return value if is_small else None
 
 
-def _claims(spec: ServiceSpec) -> set[tuple[int, PortProtocol] | tuple[str, str]]:
+def _exclusive_claims(spec: ServiceSpec) -> set[tuple[int, PortProtocol] | tuple[str, str]]:
     """Return what no other service may have: ports on every node, host names with a path."""
     ports = {
         (port.published, port.protocol) for port in spec.ports if port.mode is PublishMode.INGRESS

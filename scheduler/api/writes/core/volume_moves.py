@@ -1,4 +1,4 @@
-"""Moves the tasks of a volume that was copied to another node, and finds who uses a volume."""
+"""Re-pins a volume to the node that it was copied to, and finds the services that use a volume."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ __all__ = ["in_use", "move_volume", "pin_draft", "services_with"]
 def services_with(snapshot: Snapshot, project: str, volume: str) -> frozenset[ServiceKey]:
     """Return who mounts a project's volume, by Docker's name: also runs, and other projects."""
     keys = {
-        (name, each.key)
+        (name, spec.key)
         for name, record in snapshot.projects.items()
-        for each in record.spec.volumes
-        if each.name == volume and (name == project or each.external)
+        for spec in record.spec.volumes
+        if spec.name == volume and (name == project or spec.external)
     }
     return frozenset(
         key
@@ -36,7 +36,7 @@ def services_with(snapshot: Snapshot, project: str, volume: str) -> frozenset[Se
 
 
 def in_use(service: ServiceKey) -> FailedPrecondition:
-    """Return the refusal of what would lose data that a service may write meanwhile."""
+    """Return the error for an operation that would lose data that a service may be writing."""
     name = f"{service.project}/{service.service}"
     return FailedPrecondition(f"{name} uses the volume", hint=f"`dray stop {name}` first")
 
@@ -61,8 +61,8 @@ def move_volume(snapshot: Snapshot, project: str, volume: str, node: str, call: 
     refuse_damaged(snapshot, project=project)
     node_id = find_node(snapshot, node).node_id
     record = snapshot.projects.get(project)
-    own = [each for each in record.spec.volumes if not each.external] if record else []
-    moved = next((each for each in own if each.name == volume), None)
+    declared = [spec for spec in record.spec.volumes if not spec.external] if record else []
+    moved = next((spec for spec in declared if spec.name == volume), None)
     if moved is None:
         raise NotFound(f"project {project} has no volume {volume}", hint="see `dray volume ls`")
     if not is_in_engine(moved.driver, moved.driver_opts):
@@ -90,7 +90,7 @@ def pin_draft(snapshot: Snapshot, pin: VolumePin, reply: object) -> Draft:
     """Return the write of a pin, which holds only if nobody else has changed it."""
     key = volume_key(pin.project, pin.volume)
     revision = snapshot.mod_revisions.get(key, StoreRevision(0))
-    same = Compare(key, CompareField.MOD_REVISION, revision)
+    unchanged = Compare(key, CompareField.MOD_REVISION, revision)
     pins = {**snapshot.volume_pins, VolumeKey(pin.project, pin.volume): pin}
     after = dataclasses.replace(snapshot, volume_pins=pins)
-    return Draft((same,), (Put(key, encode(pin)),), after, reply, pin.project)
+    return Draft((unchanged,), (Put(key, encode(pin)),), after, reply, pin.project)

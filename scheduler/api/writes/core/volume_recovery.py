@@ -34,7 +34,7 @@ from dray.views import RecoverVolumeResponse
 
 __all__ = ["recover_volume", "recovery_notes"]
 
-_SHOWN_MAX: Final = 10  # volumes in one message
+_LISTED_VOLUMES_MAX: Final = 10  # volumes in one message
 
 
 def recover_volume(
@@ -57,9 +57,9 @@ def recover_volume(
     refuse_damaged(snapshot, project=check_project_name(project))
     old = _find_pin(snapshot, nodes, project, volume)
     if node:
-        pin = _chosen(snapshot, nodes, old, find_node(snapshot, node).node_id, call)
+        pin = _choose_copy(snapshot, nodes, old, find_node(snapshot, node).node_id, call)
     else:
-        pin = _given_up(snapshot, nodes, old)
+        pin = _give_up_copy(snapshot, nodes, old)
     stale = sorted(snapshot.nodes[node_id].name for node_id in stale_nodes(snapshot, nodes, pin))
     reply = RecoverVolumeResponse(
         volume=pin.volume, previous_node=node_label(snapshot, old), stale_nodes=tuple(stale)
@@ -74,7 +74,7 @@ def recovery_notes(snapshot: Snapshot, nodes: Nodes, project: str) -> Iterator[s
         for pin in _pins_of(snapshot, project)
         if is_node_lost(snapshot, nodes, pin.node_id) and not (pin.is_given_up or pin.is_removed)
     )
-    for pin in islice(waiting, _SHOWN_MAX):
+    for pin in islice(waiting, _LISTED_VOLUMES_MAX):
         label, node = volume_label(snapshot, pin), node_label(snapshot, pin)
         yield f"volume {label} is still lost with {node}: `dray volume recover {label}`"
 
@@ -87,26 +87,26 @@ def _pins_of(snapshot: Snapshot, project: str) -> list[VolumePin]:
 def _find_pin(snapshot: Snapshot, nodes: Nodes, project: str, volume: str) -> VolumePin:
     """Return the pin that a user names; of the volumes of several replicas, the only lost one."""
     record, pins = snapshot.projects.get(project), _pins_of(snapshot, project)
-    names = {each.key: each.name for each in record.spec.volumes} if record else {}
+    names = {spec.key: spec.name for spec in record.spec.volumes} if record else {}
     name = names.get(volume, volume)
     matches = [pin for pin in pins if pin.volume == name or could_be(name, pin.volume)]
     matches = matches or [pin for pin in pins if pin.volume == f"{project}_{volume}"]
     if not matches:
-        known = ", ".join(volume_label(snapshot, pin) for pin in pins[:_SHOWN_MAX])
+        known = ", ".join(volume_label(snapshot, pin) for pin in pins[:_LISTED_VOLUMES_MAX])
         raise NotFound(
             f"project {project} has no volume {volume} on any node",
             hint=f"it has: {known}" if known else "see `dray volume ls`",
         )
     matches = [pin for pin in matches if is_node_lost(snapshot, nodes, pin.node_id)] or matches
     if len(matches) > 1:
-        choices = ", ".join(volume_label(snapshot, pin) for pin in matches[:_SHOWN_MAX])
+        choices = ", ".join(volume_label(snapshot, pin) for pin in matches[:_LISTED_VOLUMES_MAX])
         raise InvalidRequest(
             f"each replica has its own volume {project}/{volume}", hint=f"name one of: {choices}"
         )
     return matches[0]
 
 
-def _given_up(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> VolumePin:
+def _give_up_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> VolumePin:
     if pin.is_removed:
         return pin
     if is_node_lost(snapshot, nodes, pin.node_id):
@@ -120,7 +120,7 @@ def _given_up(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> VolumePin:
     )
 
 
-def _chosen(
+def _choose_copy(
     snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId, call: Call
 ) -> VolumePin:
     if node_id == pin.node_id and not pin.is_removed:
@@ -134,7 +134,7 @@ def _chosen(
         )
     assignment = snapshot.assignments.get(pin.node_id)
     if assignment is not None and not is_node_lost(snapshot, nodes, pin.node_id):
-        users = _users(snapshot, pin)
+        users = _services_using(snapshot, pin)
         for task in assignment.tasks:
             if task.slot.service_key in users:
                 raise in_use(task.slot.service_key)
@@ -144,10 +144,10 @@ def _chosen(
     return next_pin(snapshot, key, node_id, call.now_unix_s, is_made=not is_absent)
 
 
-def _users(snapshot: Snapshot, pin: VolumePin) -> set[ServiceKey]:
+def _services_using(snapshot: Snapshot, pin: VolumePin) -> set[ServiceKey]:
     """Return the services that mount a volume or a path, also under a name with placeholders."""
     record = snapshot.projects.get(pin.project)
-    names = {each.key: each.name for each in record.spec.volumes} if record else {}
+    names = {spec.key: spec.name for spec in record.spec.volumes} if record else {}
     volume = pin.volume.partition("//")[0]  # the directory of one replica has its slot appended
     return {*services_with(snapshot, pin.project, volume)} | {
         key

@@ -1,1 +1,1 @@
-"""Writes to the cluster itself: nodes, users, tokens, keys and its settings."""
+"""Drafts writes to the cluster itself: nodes, users, tokens, keys and settings."""

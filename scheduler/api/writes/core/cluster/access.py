@@ -1,4 +1,4 @@
-"""Computes the changes of each write to tokens and users."""
+"""Drafts the writes that create, use and remove join tokens and users."""
 
 from __future__ import annotations
 
@@ -48,14 +48,14 @@ __all__ = [
 ]
 
 TOKEN_S: Final = 86_400.0
-_TOKEN_S_MIN: Final = 60.0
-_TOKEN_S_MAX: Final = 30 * 86_400.0
+_TOKEN_TTL_MIN_S: Final = 60.0
+_TOKEN_TTL_MAX_S: Final = 30 * 86_400.0
 _TOKENS_MAX: Final = 100  # each is a certificate that every scheduler trusts
 _USES_MAX: Final = 1_000
 _USERS_MAX: Final = 1_000
 _PATTERNS_MAX: Final = 100
-_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9._@-]{0,61}[a-z0-9])?")
-_PATTERN: Final = re.compile(r"[a-z0-9*_-]{1,63}")
+_USER_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9._@-]{0,61}[a-z0-9])?")
+_PROJECT_PATTERN: Final = re.compile(r"[a-z0-9*_-]{1,63}")
 
 
 def add_token(
@@ -67,24 +67,24 @@ def add_token(
     ttl_s: float | None,
     uses_max: int | None,
 ) -> Draft:
-    """Let somebody join with a token; used ones are forgotten, expired ones at the limit.
+    """Add a join token; delete used-up ones, and expired ones if the limit is reached.
 
     Args:
-        snapshot: What is stored.
+        snapshot: The stored state.
         record: The token, without its times and uses.
-        authority: The authority that signs certificates now, PEM: for the reply.
-        call: How it is written.
-        ttl_s: How long it lasts; None: a day.
-        uses_max: How often it can be used; None: machines as often as needed, a person once.
+        authority: The signing CA, PEM, for the response.
+        call: The write's context.
+        ttl_s: How long it is valid; None: a day.
+        uses_max: How often it can be used; None: unlimited for nodes, once for a user.
 
     Raises:
-        InvalidRequest: A number is out of range, or a user is named for a machine.
+        InvalidRequest: A number is out of range, or a node token names a user.
         NotFound: The user does not exist.
-        FailedPrecondition: There are too many.
+        FailedPrecondition: There are too many tokens.
     """
     token, now = record.token, call.now_unix_s
     ttl_s = TOKEN_S if ttl_s is None else ttl_s
-    if not _TOKEN_S_MIN <= ttl_s <= _TOKEN_S_MAX:
+    if not _TOKEN_TTL_MIN_S <= ttl_s <= _TOKEN_TTL_MAX_S:
         raise InvalidRequest("a token lasts between a minute and 30 days")
     if uses_max is not None and not 1 <= uses_max <= _USES_MAX:
         raise InvalidRequest(f"a token can be used 1 to {_USES_MAX} times")
@@ -94,20 +94,20 @@ def add_token(
         raise NotFound("there is no such user", hint="`dray user add` adds them first")
     if uses_max is None and token.kind is TokenKind.USER:
         uses_max = 1
-    ended = [key for key, each in snapshot.tokens.items() if not each.token.admits(now)]
+    ended = [key for key, stored in snapshot.tokens.items() if not stored.token.admits(now)]
     if len(snapshot.tokens) - len(ended) >= _TOKENS_MAX:
         raise FailedPrecondition(
             f"there are {_TOKENS_MAX} tokens already", hint="`dray token ls`, `dray token rm`"
         )
-    if len(snapshot.tokens) < _TOKENS_MAX:  # they may only look expired, to a wrong clock
+    if len(snapshot.tokens) < _TOKENS_MAX:  # a wrong clock can make a token look expired
         ended = [key for key in ended if snapshot.tokens[key].token.uses_left == 0]
     made = dataclasses.replace(
         token, created_unix_s=now, expires_unix_s=now + ttl_s, uses_left=uses_max
     )
     record = dataclasses.replace(record, token=made)
-    tokens = {key: each for key, each in snapshot.tokens.items() if key not in ended}
+    tokens = {key: stored for key, stored in snapshot.tokens.items() if key not in ended}
     operations: list[Operation] = [Put(token_key(made.token_id), encode(record))]
-    operations += [Delete(token_key(each)) for each in ended[:_TOKENS_MAX]]
+    operations += [Delete(token_key(token_id)) for token_id in ended[:_TOKENS_MAX]]
     return Draft(
         (Compare(token_key(made.token_id), CompareField.MOD_REVISION, StoreRevision(0)),),
         tuple(operations),
@@ -117,10 +117,10 @@ def add_token(
 
 
 def use_token(snapshot: Snapshot, token_id: str, reply: Any, call: Call) -> Draft:
-    """Let somebody in with a token, and count that.
+    """Redeem a token, and count the use.
 
     Raises:
-        PermissionDenied: It has ended.
+        PermissionDenied: It has expired or is used up.
     """
     record = snapshot.tokens.get(token_id)
     if record is None or not record.token.admits(call.now_unix_s):
@@ -142,7 +142,7 @@ def use_token(snapshot: Snapshot, token_id: str, reply: Any, call: Call) -> Draf
 
 
 def certified(snapshot: Snapshot, name: str, now_unix_s: float) -> Txn:
-    """Return the write which notes that a user got a certificate; of a machine there is none."""
+    """Return the write that records when a user got a certificate; empty for a node."""
     user = snapshot.users.get(name)
     if user is None:
         return Txn((), ())
@@ -159,7 +159,7 @@ def certified(snapshot: Snapshot, name: str, now_unix_s: float) -> Txn:
 
 
 def check_node(snapshot: Snapshot, node_id: str, name: str) -> None:
-    """Refuse a machine whose name another one has.
+    """Refuse a node whose name is taken.
 
     Raises:
         AlreadyExists: The message says what to do.
@@ -179,7 +179,7 @@ def check_node(snapshot: Snapshot, node_id: str, name: str) -> None:
 
 
 def register_node(draft: Draft, node_id: str, name: str, call: Call) -> Draft:
-    """Add a machine's entry in the registry to the write that lets it in, if it has none.
+    """Add a node's registration to the write that admits it, unless it is registered.
 
     Raises:
         FailedPrecondition: There is no room for it, or its name is malformed.
@@ -201,20 +201,20 @@ def register_node(draft: Draft, node_id: str, name: str, call: Call) -> Draft:
 
 
 def remove_token(snapshot: Snapshot, token_id: str) -> Draft:
-    """End a token at once.
+    """Revoke a token immediately.
 
     Raises:
         NotFound: There is none with this id.
     """
     if token_id not in snapshot.tokens:
         raise NotFound("there is no such token", hint="`dray token ls` lists them")
-    tokens = {key: each for key, each in snapshot.tokens.items() if key != token_id}
+    tokens = {key: record for key, record in snapshot.tokens.items() if key != token_id}
     after = dataclasses.replace(snapshot, tokens=tokens)
     return Draft((), (Delete(token_key(token_id)),), after, RemoveTokenResponse())
 
 
 def set_user(snapshot: Snapshot, wanted: User, call: Call) -> Draft:
-    """Add a user, or change what one may do.
+    """Add a user, or change a user's role, projects or quota.
 
     Raises:
         InvalidRequest: The name, a pattern or the quota is malformed, or does not belong to the
@@ -251,7 +251,7 @@ def set_user(snapshot: Snapshot, wanted: User, call: Call) -> Draft:
 
 
 def remove_user(snapshot: Snapshot, name: str) -> Draft:
-    """Remove a user, and the tokens with which somebody could become them.
+    """Remove a user, and that user's join tokens.
 
     Raises:
         NotFound: There is none of this name.
@@ -263,18 +263,18 @@ def remove_user(snapshot: Snapshot, name: str) -> Draft:
     if known.role is Role.ADMIN:
         _refuse_last_admin(snapshot, name)
     key = user_key(name)
-    tokens = [each for each, record in snapshot.tokens.items() if record.token.user == name]
-    users = {each: user for each, user in snapshot.users.items() if each != name}
+    tokens = [token_id for token_id, record in snapshot.tokens.items() if record.token.user == name]
+    users = {user_name: user for user_name, user in snapshot.users.items() if user_name != name}
     return Draft(
         (Compare(key, CompareField.MOD_REVISION, snapshot.mod_revisions[key]),),
-        (Delete(key), *(Delete(token_key(each)) for each in tokens[:_TOKENS_MAX])),
+        (Delete(key), *(Delete(token_key(token_id)) for token_id in tokens[:_TOKENS_MAX])),
         dataclasses.replace(snapshot, users=users),
         RemoveUserResponse(),
     )
 
 
 def _check_user(user: User) -> None:
-    if not _NAME.fullmatch(user.name):
+    if not _USER_NAME.fullmatch(user.name):
         raise InvalidRequest(
             f"{user.name!r} is not a valid user name",
             hint="1 to 63 lower-case letters, digits, '.', '_', '-' or '@'",
@@ -288,7 +288,7 @@ def _check_user(user: User) -> None:
     if len(user.projects) > _PATTERNS_MAX:
         raise InvalidRequest(f"at most {_PATTERNS_MAX} projects or patterns")
     for pattern in user.projects:
-        if not _PATTERN.fullmatch(pattern):
+        if not _PROJECT_PATTERN.fullmatch(pattern):
             raise InvalidRequest(
                 f"{pattern!r} is not a valid project name", hint="`shop`, or `shop-*` for several"
             )
@@ -297,9 +297,9 @@ def _check_user(user: User) -> None:
 
 def _check_quota(user: User) -> None:
     bounds = dataclasses.astuple(user.quota or Quota())
-    if any(each is not None and each < 0 for each in bounds):
+    if any(bound is not None and bound < 0 for bound in bounds):
         raise InvalidRequest("a quota is 0 or more", context={"field": "user.quota"})
-    if any(each is not None for each in bounds) and Right.DEPLOY not in ROLES[user.role]:
+    if any(bound is not None for bound in bounds) and Right.DEPLOY not in ROLES[user.role]:
         raise InvalidRequest(
             f"{user.name} may not change any project, so a quota has no effect",
             hint="only deployers and admins have one",
@@ -307,8 +307,8 @@ def _check_quota(user: User) -> None:
 
 
 def _refuse_last_admin(snapshot: Snapshot, name: str) -> None:
-    others = (each for each in snapshot.users.values() if each.name != name)
-    if not any(each.role is Role.ADMIN for each in others):
+    others = (user for user in snapshot.users.values() if user.name != name)
+    if not any(user.role is Role.ADMIN for user in others):
         raise FailedPrecondition(
             f"{name} is the only admin", hint="make another user an admin first: `dray user set`"
         )

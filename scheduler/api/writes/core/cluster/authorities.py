@@ -1,4 +1,4 @@
-"""Replaces the cluster's authority, and retires the older ones."""
+"""Drafts the writes that rotate the cluster's CA, and retire the older CAs."""
 
 from __future__ import annotations
 
@@ -21,33 +21,35 @@ from dray.views import ReplaceAuthorityResponse, RetireAuthoritiesResponse
 
 __all__ = ["replace", "retire"]
 
-_AUTHORITIES_MAX: Final = 8
-_NAMED_MAX: Final = 5  # nodes in a message
+_CAS_MAX: Final = 8
+_LISTED_NODES_MAX: Final = 5  # nodes in a message
 
 
 def replace(snapshot: Snapshot, new: SigningKey, of_store: SigningKey, call: Call) -> Draft:
-    """Let a new authority sign; the older ones stay trusted.
+    """Add a new signing CA; the older ones stay trusted.
 
     Args:
-        snapshot: What is stored.
-        new: Signs for machines and people.
-        of_store: Signs for etcd's servers, if dray runs them and all managers can follow.
-        call: How it is written.
+        snapshot: The stored state.
+        new: The CA for nodes and users.
+        of_store: The CA for etcd, used if etcd is managed and all managers are ready for it.
+        call: The write's context.
 
     Raises:
-        FailedPrecondition: There are too many.
+        FailedPrecondition: There are too many CAs.
     """
     record = _record(snapshot)
-    if len(record.cluster) >= _AUTHORITIES_MAX:
+    if len(record.cluster) >= _CAS_MAX:
         raise FailedPrecondition(
-            f"there are {_AUTHORITIES_MAX} authorities already",
+            f"there are {_CAS_MAX} authorities already",
             hint="stop trusting the older ones: `dray authority replace --finish`",
         )
     changed = dataclasses.replace(record, cluster=(new, *record.cluster))
-    hindered = unready(snapshot) if record.store else ()
-    if record.store and not hindered:
+    blocking_managers = unready(snapshot) if record.store else ()
+    if record.store and not blocking_managers:
         changed = dataclasses.replace(changed, store=(of_store, *record.store))
-    reply = ReplaceAuthorityResponse(authorities=shown(changed, call.now_unix_s), managers=hindered)
+    reply = ReplaceAuthorityResponse(
+        authorities=shown(changed, call.now_unix_s), managers=blocking_managers
+    )
     return _draft(snapshot, changed, reply)
 
 
@@ -60,57 +62,61 @@ def retire(
     away: tuple[str, ...] = (),
     force: bool,
 ) -> Draft:
-    """Trust only the authority that signs; tokens that were made before it end.
+    """Trust only the signing CA, and delete the tokens that were created before it.
 
     Args:
-        snapshot: What is stored.
-        observed: What the leader knows of nodes.
-        call: How it is written.
-        caller: Name of the user who asks for it.
-        away: Addresses of etcd's servers that do not answer.
-        force: Also when nodes or managers need an older one.
+        snapshot: The stored state.
+        observed: The leader's view of nodes.
+        call: The write's context.
+        caller: Name of the calling user.
+        away: Addresses of etcd servers that do not respond.
+        force: Proceed even if nodes or managers still depend on an older CA.
 
     Raises:
-        FailedPrecondition: They do, or a new authority does not sign yet.
+        FailedPrecondition: They do, or the new CA does not sign yet.
     """
     record = _record(snapshot)
-    found = in_use(record, call.now_unix_s)
-    if found[0] != record.cluster[0]:
+    active = in_use(record, call.now_unix_s)
+    if active[0] != record.cluster[0]:
         raise FailedPrecondition(
             "the new authority does not sign yet", retryable=True, hint="try again in 10 s"
         )
-    left = outdated(snapshot, observed, call.now_unix_s)
-    if caller in left.users:
+    dependents = outdated(snapshot, observed, call.now_unix_s)
+    if caller in dependents.users:
         raise FailedPrecondition(
             "you would lock yourself out: your certificate is from an older authority",
             hint="get a new one first: `dray context renew`",
         )
-    if left.nodes and not force:
-        more = len(left.nodes) - _NAMED_MAX
-        names = ", ".join(left.nodes[:_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+    if dependents.nodes and not force:
+        more = len(dependents.nodes) - _LISTED_NODES_MAX
+        names = ", ".join(dependents.nodes[:_LISTED_NODES_MAX]) + (
+            f" and {more} more" if more > 0 else ""
+        )
         raise FailedPrecondition(
             f"these machines have no certificate from the new authority yet: {names}",
             hint="connected machines get one within 5 minutes; with `--force` the others have to "
             "join again",
         )
     is_store_replaced = len(record.store) > 1
-    if is_store_replaced and (needy := (*behind(snapshot), *away)) and not force:
+    if is_store_replaced and (lagging := (*behind(snapshot), *away)) and not force:
         raise FailedPrecondition(
-            f"etcd has no certificate from its new authority yet on: {', '.join(needy)}",
+            f"etcd has no certificate from its new authority yet on: {', '.join(lagging)}",
             hint="running managers get one within seconds; with `--force` those that are offline "
             "have to join again",
         )
-    changed = dataclasses.replace(record, cluster=found[:1], store=record.store[:1])
+    changed = dataclasses.replace(record, cluster=active[:1], store=record.store[:1])
     reply = RetireAuthoritiesResponse(
         authorities=shown(changed, call.now_unix_s),
-        nodes=left.nodes,
-        users=left.users,
-        tokens=left.tokens,
-        managers=tuple(sorted(each.address for each in snapshot.schedulers.values()))
+        nodes=dependents.nodes,
+        users=dependents.users,
+        tokens=dependents.tokens,
+        managers=tuple(sorted(scheduler.address for scheduler in snapshot.schedulers.values()))
         if is_store_replaced
         else (),
     )
-    return _draft(snapshot, changed, reply, *(Delete(token_key(each)) for each in left.tokens))
+    return _draft(
+        snapshot, changed, reply, *(Delete(token_key(token_id)) for token_id in dependents.tokens)
+    )
 
 
 def _record(snapshot: Snapshot) -> AuthorityRecord:

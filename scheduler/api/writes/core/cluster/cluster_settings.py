@@ -1,4 +1,4 @@
-"""Computes changes of the settings in the cluster's record."""
+"""Drafts the write that changes cluster-wide settings, such as the failover delay."""
 
 from __future__ import annotations
 

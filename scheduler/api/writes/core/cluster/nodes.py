@@ -1,4 +1,4 @@
-"""Computes the changes of each write to nodes and to the gossip keys."""
+"""Drafts the writes that update or remove a node, and that rotate the gossip key."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _LABEL_KEY: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._/-]*[A-Za-z0-9])?")
 
 @dataclass(frozen=True, slots=True)
 class NodeChange:
-    """What is asked for a node; what is empty or None stays as it is."""
+    """A requested change to a node; empty or None fields stay as they are."""
 
     labels: StringMap = ()
     labels_removed: tuple[str, ...] = ()
@@ -63,7 +63,7 @@ def update_node(snapshot: Snapshot, name: str, change: NodeChange, call: Call) -
     """
     record = find_node(snapshot, name)
     refuse_damaged(snapshot, node_id=record.node_id)
-    same = _same(snapshot, record, call)
+    unchanged = _compare_unchanged(snapshot, record, call)
     _check_change(change)
     labels = {**dict(record.labels), **dict(change.labels)}
     for key in change.labels_removed:
@@ -83,13 +83,13 @@ def update_node(snapshot: Snapshot, name: str, change: NodeChange, call: Call) -
         taints=tuple(sorted(taints, key=lambda taint: (taint.key, taint.effect.value))),
         availability=change.availability or record.availability,
     )
-    reply = UpdateNodeResponse()  # the node is put in by who answers: it is more than its record
+    reply = UpdateNodeResponse()  # the handler adds the node, which is more than its record
     if after == record:
-        return Draft((same,), (), snapshot, reply)
+        return Draft((unchanged,), (), snapshot, reply)
     after = dataclasses.replace(after, by=call.by)
     nodes = {**snapshot.nodes, record.node_id: after}
-    put = Put(same.key, encode(after))
-    return Draft((same,), (put,), dataclasses.replace(snapshot, nodes=nodes), reply)
+    put = Put(unchanged.key, encode(after))
+    return Draft((unchanged,), (put,), dataclasses.replace(snapshot, nodes=nodes), reply)
 
 
 def remove_node(
@@ -101,25 +101,25 @@ def remove_node(
     force: bool,
     random_bytes: Callable[[int], bytes] | None = None,
 ) -> Draft:
-    """Remove a node for good, and replace the gossip key that it has.
+    """Remove a node permanently, and rotate the gossip key that it knows.
 
-    Its assignment stays: the leader, who alone deletes one, plans its slots elsewhere. That it is
-    gone is noted: a singleton's next task waits until the last one cannot run any more.
+    Its assignment stays: only the leader deletes one, after placing its slots elsewhere. The
+    removal is recorded, so that a singleton's next task waits until the last one cannot be running.
 
     Args:
-        snapshot: The store as it is.
-        name: Name or id.
-        condition: What the leader holds it to be; UNKNOWN without a leader.
-        call: The call.
-        force: Also when it is not down, or still has tasks.
-        random_bytes: Makes the new key, which only clusters need that issue certificates: from the
-            others whoever is removed gets it again. None: the key stays.
+        snapshot: The stored state.
+        name: The node's name or id.
+        condition: Its condition according to the leader; UNKNOWN without a leader.
+        call: The write's context.
+        force: Proceed even if it is not down, or still has tasks.
+        random_bytes: Generates the new key; None: the key stays. Only a cluster with a CA rotates
+            it, since elsewhere a removed node could simply fetch the new one.
 
     Raises:
         FailedPrecondition: It may be alive or has tasks, without `force`.
     """
     record = find_node(snapshot, name)
-    same = _same(snapshot, record, call)
+    unchanged = _compare_unchanged(snapshot, record, call)
     if not force and condition is not NodeCondition.DOWN:
         is_ending = condition in (NodeCondition.AGENT_DOWN, NodeCondition.STALLED)
         raise FailedPrecondition(
@@ -140,7 +140,7 @@ def remove_node(
         verdict = NodeVerdict(record.node_id)  # the leader counts from when it sees this
     verdict = dataclasses.replace(verdict, by=call.by)
     operations: list[Operation] = [
-        Delete(same.key),
+        Delete(unchanged.key),
         Put(node_verdict_key(record.node_id), encode(verdict)),
     ]
     if snapshot.cluster.generation > 1:  # the node may have missed the recovery or restore
@@ -152,22 +152,22 @@ def remove_node(
         for number, owner in snapshot.subnets.items()
         if owner == record.node_id
     ]
-    nodes = {key: each for key, each in snapshot.nodes.items() if key != record.node_id}
+    nodes = {key: node for key, node in snapshot.nodes.items() if key != record.node_id}
     verdicts = {**snapshot.node_verdicts, record.node_id: verdict}
     after = dataclasses.replace(snapshot, nodes=nodes, node_verdicts=verdicts)
     reply = RemoveNodeResponse(moved=tuple(sorted(slots)))
     if random_bytes is None or snapshot.authority is None or not snapshot.keyring:
-        return Draft((same,), tuple(operations), after, reply)
+        return Draft((unchanged,), tuple(operations), after, reply)
     key = rotate_gossip_key(after, random_bytes)
-    return Draft((same, *key.compares), (*operations, *key.operations), key.after, reply)
+    return Draft((unchanged, *key.compares), (*operations, *key.operations), key.after, reply)
 
 
 def rotate_gossip_key(snapshot: Snapshot, random_bytes: Callable[[int], bytes]) -> Draft:
-    """Put a new primary key before the keys of gossip.
+    """Add a new primary gossip key in front of the existing ones.
 
-    All schedulers hand the ring to nodes whole: a node that has it opens what either key sealed.
-    The leader deletes the older ones when every node has it (`nodes/old_keys`). Until then the
-    oldest stays, which all have; when there are too many, the one before it goes.
+    Schedulers send nodes the whole keyring, so a node can decrypt messages under either key. The
+    leader deletes the older keys when every node has the new one (`nodes/old_keys`). Until then the
+    oldest, which all nodes have, is kept; if there are too many, the second oldest is dropped.
 
     Raises:
         FailedPrecondition: The cluster has no keys.
@@ -175,12 +175,12 @@ def rotate_gossip_key(snapshot: Snapshot, random_bytes: Callable[[int], bytes]) 
     if not snapshot.keyring:
         raise FailedPrecondition("the cluster has no gossip key", hint="run `dray init`")
     key = GossipKey(_next_key_id(snapshot.keyring), random_bytes(_KEY_BYTES), primary=True)
-    older = [dataclasses.replace(each, primary=False) for each in snapshot.keyring]
+    older = [dataclasses.replace(old_key, primary=False) for old_key in snapshot.keyring]
     if len(older) == KEYS_MAX:
         del older[-2]
     keyring = (key, *older)
     revision = snapshot.mod_revisions.get(KEYRING, StoreRevision(0))
-    ids = tuple(each.key_id for each in keyring)
+    ids = tuple(entry.key_id for entry in keyring)
     return Draft(
         (Compare(KEYRING, CompareField.MOD_REVISION, revision),),
         (Put(KEYRING, encode(KeyringRecord(keyring))),),
@@ -198,7 +198,7 @@ def _next_key_id(keyring: Sequence[GossipKey]) -> int:
     return number
 
 
-def _same(snapshot: Snapshot, record: NodeRecord, call: Call) -> Compare:
+def _compare_unchanged(snapshot: Snapshot, record: NodeRecord, call: Call) -> Compare:
     """Return the comparison that holds while nobody else writes a node.
 
     Raises:

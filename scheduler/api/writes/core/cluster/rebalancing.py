@@ -1,4 +1,4 @@
-"""Computes changes of the rebalancing settings, and shows its last moves."""
+"""Drafts the write that starts, stops or configures rebalancing, and describes its last run."""
 
 from __future__ import annotations
 
@@ -31,18 +31,18 @@ from dray.views import (
 
 __all__ = ["Change", "shown", "update"]
 
-_MINUTES: Final = 1_440  # of a day
+_MINUTES_PER_DAY: Final = 1_440  # of a day
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """What is asked for; what is None stays as it is.
+    """A requested change to rebalancing; None fields stay as they are.
 
     Attributes:
-        settings: What the cluster does by itself.
-        start: The goal of moves to begin.
-        moves_max: Most of them.
-        stop: Begin no further moves.
+        settings: The automatic rebalancing settings.
+        start: The goal of a run to start.
+        moves_max: The maximum number of moves in that run.
+        stop: Start no further moves.
     """
 
     settings: RebalanceSettings | None = None
@@ -52,7 +52,7 @@ class Change:
 
 
 def update(snapshot: Snapshot, change: Change, call: Call) -> Draft:
-    """Begin or stop moves, or change what the cluster moves by itself.
+    """Start or stop a rebalancing run, or change the automatic rebalancing settings.
 
     Raises:
         InvalidRequest: A time of day is none, or moves cannot start and stop at once.
@@ -62,10 +62,11 @@ def update(snapshot: Snapshot, change: Change, call: Call) -> Draft:
         raise InvalidRequest("moves cannot start and stop at once", context={"field": "stop"})
     settings = change.settings
     if settings is not None and not all(
-        0 <= minute < _MINUTES for minute in (settings.from_minute, settings.until_minute)
+        0 <= minute < _MINUTES_PER_DAY for minute in (settings.from_minute, settings.until_minute)
     ):
         raise InvalidRequest(
-            f"a minute of the day is from 0 to {_MINUTES - 1}", context={"field": "settings"}
+            f"a minute of the day is from 0 to {_MINUTES_PER_DAY - 1}",
+            context={"field": "settings"},
         )
     revision = snapshot.mod_revisions.get(REBALANCING, StoreRevision(0))
     check_revision("the settings of rebalancing", call.if_revision, revision)
@@ -76,9 +77,9 @@ def update(snapshot: Snapshot, change: Change, call: Call) -> Draft:
         after = dataclasses.replace(after, order=order)
     if change.stop:
         after = dataclasses.replace(after, stopped=_current_run(snapshot, record))
-    same = Compare(REBALANCING, CompareField.MOD_REVISION, revision)
+    unchanged = Compare(REBALANCING, CompareField.MOD_REVISION, revision)
     return Draft(
-        (same,),
+        (unchanged,),
         () if after == record else (Put(REBALANCING, encode(after)),),
         dataclasses.replace(snapshot, rebalancing=after),
         UpdateRebalancingResponse(
@@ -88,7 +89,7 @@ def update(snapshot: Snapshot, change: Change, call: Call) -> Draft:
 
 
 def _current_run(snapshot: Snapshot, record: RebalancingRecord) -> RequestId | None:
-    """Return the id of the run that goes on, or that the leader has not taken up yet, or None."""
+    """Return the id of the latest run, even if the leader has not started it yet; or None."""
     moves = snapshot.moves or MovesRecord()
     if record.order is not None and record.order.run_id != moves.order_id:
         return record.order.run_id

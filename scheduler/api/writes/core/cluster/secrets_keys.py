@@ -1,4 +1,4 @@
-"""Replaces the key that encrypts secrets, and removes the older ones."""
+"""Drafts the writes that rotate the key that encrypts secrets, and retire the older keys."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ __all__ = ["retire", "rotate"]
 
 
 def rotate(snapshot: Snapshot, sealer: Sealer, key: bytes, call: Call) -> Draft:
-    """Store a new key, sealed with the one that seals now; it seals when all schedulers have it.
+    """Store a new key, encrypted with the active one; it activates once all schedulers have it.
 
     Raises:
         FailedPrecondition: This cluster has no key, an earlier new one is not in use yet, or there
@@ -40,7 +40,7 @@ def rotate(snapshot: Snapshot, sealer: Sealer, key: bytes, call: Call) -> Draft:
             hint="docs/guides/external-etcd.md says how to add one",
         )
     record = snapshot.sealing or first_record(sealer)
-    _check_in_use(snapshot)
+    _check_newest_key_is_active(snapshot)
     if len(record.keys) >= KEYS_MAX:
         raise FailedPrecondition(
             f"there are {KEYS_MAX} keys already",
@@ -51,24 +51,26 @@ def rotate(snapshot: Snapshot, sealer: Sealer, key: bytes, call: Call) -> Draft:
 
 
 def retire(snapshot: Snapshot, sealer: Sealer, managers: Iterable[str] = ()) -> Draft:
-    """Forget all keys but the one that seals.
+    """Remove all keys except the active one.
 
     Args:
-        snapshot: The store as it is.
+        snapshot: The stored state.
         sealer: This scheduler's keys.
-        managers: IP addresses of the machines that are to run a scheduler, as far as they are
-            known. One that is off may have the old key only.
+        managers: IP addresses of the managers, as far as known. One that is down may have only the
+            old key.
 
     Raises:
-        FailedPrecondition: Something is still sealed with an older one, or a scheduler lacks the
-            newest, or may lack it.
+        FailedPrecondition: A value is still encrypted with an older key, or a scheduler lacks or
+            may lack the newest.
     """
     record = snapshot.sealing or first_record(sealer)
-    _check_in_use(snapshot)
-    running = {parse_host_port(each.address).host for each in snapshot.schedulers.values()}
-    if away := sorted(set(managers) - running):
+    _check_newest_key_is_active(snapshot)
+    running = {
+        parse_host_port(scheduler.address).host for scheduler in snapshot.schedulers.values()
+    }
+    if stopped := sorted(set(managers) - running):
         raise FailedPrecondition(
-            f"no scheduler is running on {', '.join(away)}, and it may only have the old key",
+            f"no scheduler is running on {', '.join(stopped)}, and it may only have the old key",
             hint="start that manager, or remove it permanently: `dray node rm NAME`",
         )
     if names := left(snapshot, record):
@@ -77,14 +79,14 @@ def retire(snapshot: Snapshot, sealer: Sealer, managers: Iterable[str] = ()) -> 
             retryable=True,
             hint="try again in a minute; the leader's log says what is wrong if this persists",
         )
-    kept = next(each for each in record.keys if each.number == record.sealing)
+    kept = next(key for key in record.keys if key.number == record.sealing)
     bare = dataclasses.replace(kept, content=b"", sealed_by=0)
     changed = dataclasses.replace(record, keys=(bare,))
     return _draft(snapshot, changed, RetireSecretsKeysResponse(keys=shown(changed)))
 
 
-def _check_in_use(snapshot: Snapshot) -> None:
-    """Refuse while the last new key does not seal yet, or a scheduler would lose the old one."""
+def _check_newest_key_is_active(snapshot: Snapshot) -> None:
+    """Refuse while the newest key is not active yet, or a scheduler has not stored it."""
     record = snapshot.sealing
     if record is None:
         return

@@ -1,1 +1,1 @@
-"""What a write of a project must obey or is given: addresses, ports, names, quotas, volumes."""
+"""Validation and allocation for project writes: addresses, ports, names, quotas and volumes."""

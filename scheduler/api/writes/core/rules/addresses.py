@@ -1,8 +1,8 @@
-"""Gives services their addresses: virtual ones (VIPs), and those that files name (`ipv4_address`).
+"""Allocates service addresses: virtual IPs (VIPs) and static ones (`ipv4_address`).
 
-Each address belongs to one service of the whole cluster, and is claimed by a key: of two writes
-that ask for it at the same time, the second one conflicts. A service keeps an address that its file
-names for as long as it may go back to such a revision (`reconcile/limits/addresses.py`).
+Each address belongs to one service in the whole cluster, and is claimed by a store key: of two
+concurrent writes that request it, the second conflicts. A service keeps a static address as long as
+it may roll back to a revision that uses it (`reconcile/limits/addresses.py`).
 """
 
 from __future__ import annotations
@@ -60,33 +60,33 @@ def free_vip(range_cidr: str, taken: Mapping[str, object], key: ServiceKey) -> s
 
 
 def check_static(snapshot: Snapshot, spec: ServiceSpec) -> None:
-    """Refuse addresses that cannot lead to this service, whoever else has them.
+    """Refuse static addresses that could never work for this service.
 
     Raises:
         InvalidRequest: It may run more than one task, or an address is of the cluster's own.
     """
     cluster = snapshot.cluster
-    for each in spec.task.networks:
-        if not each.ipv4_address:
+    for nic in spec.task.networks:
+        if not nic.ipv4_address:
             continue
-        field = f"services.{spec.name}.networks.{each.network}.ipv4_address"
+        field = f"services.{spec.name}.networks.{nic.network}.ipv4_address"
         if spec.replicas_most > 1 or spec.mode.kind in GLOBAL_KINDS:
             raise InvalidRequest(
-                f"{field}: {each.ipv4_address} is one address, but {spec.name} runs several tasks",
+                f"{field}: {nic.ipv4_address} is one address, but {spec.name} runs several tasks",
                 hint="remove it, or run one replica",
                 context={"field": field},
             )
         for range_cidr in (cluster.range_cidr, cluster.vip_range_cidr):
-            if ipaddress.ip_address(each.ipv4_address) in ipaddress.ip_network(range_cidr):
+            if ipaddress.ip_address(nic.ipv4_address) in ipaddress.ip_network(range_cidr):
                 raise InvalidRequest(
-                    f"{field}: {each.ipv4_address} is in the cluster's own range {range_cidr}",
+                    f"{field}: {nic.ipv4_address} is in the cluster's own range {range_cidr}",
                     hint="give the network a subnet outside the cluster's ranges",
                     context={"field": field},
                 )
 
 
 def _static_owners(snapshot: Snapshot, project: str) -> dict[str, ServiceKey]:
-    """Return whose the addresses are that a project's services have claimed beside their VIPs."""
+    """Return the owners of the static addresses that a project's services have claimed."""
     vips = {record.vip for key, record in snapshot.services.items() if key.project == project}
     return {
         address: owner
@@ -101,7 +101,7 @@ def claims(
     changed: Mapping[ServiceKey, ServiceRecord | None],
     in_use: Callable[[ServiceKey], Collection[int]],
 ) -> dict[str, ServiceKey | None]:
-    """Return who gets which address with a change of a project; None: nobody has it any more.
+    """Return the new owner of each static address that a change affects; None: released.
 
     Services of the project that change may hand an address to each other, at the price that the
     one that gave it away cannot be rolled back.
@@ -115,31 +115,31 @@ def claims(
     Raises:
         AlreadyExists: Another service has one of the addresses, or may go back to it.
     """
-    named: set[str] = set()  # as things are, by services that change
+    named: set[str] = set()  # currently declared by the services that change
     needed: set[str] = set()
     for key, record in changed.items():
         old = snapshot.services.get(key)
         named |= static_addresses(old.spec) if old is not None else frozenset()
         needed |= needed_addresses(snapshot, key, in_use(key)).keys() if record else set()
-    found: dict[str, ServiceKey | None] = {
+    owners: dict[str, ServiceKey | None] = {
         address: None
         for address, owner in _static_owners(snapshot, project).items()
         if owner in changed and address not in needed
     }
     for key, record in changed.items():
         for address in sorted(static_addresses(record.spec)) if record is not None else ():
-            holder = found.get(address)
-            if holder is None and address not in found and address not in named:
+            holder = owners.get(address)
+            if holder is None and address not in owners and address not in named:
                 holder = snapshot.vips.get(address)
             if holder not in (None, key):
                 assert holder is not None, "somebody has it"
                 assert record is not None, "it names the address"
                 _check_free(snapshot, record, address, holder, in_use)
-            found[address] = key
-    # What was only kept until now is written again: somebody else may ask for it at the same time.
+            owners[address] = key
+    # An address kept only for rollback is rewritten: another write may be requesting it now.
     return {
         address: owner
-        for address, owner in found.items()
+        for address, owner in owners.items()
         if address not in named or owner is None or snapshot.vips.get(address) != owner
     }
 
@@ -151,7 +151,7 @@ def _check_free(
     holder: ServiceKey,
     in_use: Callable[[ServiceKey], Collection[int]],
 ) -> None:
-    """Refuse an address that its holder needs as things are, or is given by the same change."""
+    """Refuse an address that its holder still needs, or gets in the same change."""
     newest = snapshot.services.get(holder)
     needed = needed_addresses(snapshot, holder, in_use(holder))
     is_given_now = snapshot.vips.get(address) != holder
@@ -164,7 +164,11 @@ def _check_free(
             f"revision {needed[address]} of {holder.service} uses it, and still runs or may "
             f"come back: try again when its rollout has ended, or {hint}"
         )
-    named = (each.network for each in record.spec.task.networks if each.ipv4_address == address)
+    named = (
+        attachment.network
+        for attachment in record.spec.task.networks
+        if attachment.ipv4_address == address
+    )
     network = next(named)
     raise AlreadyExists(
         f"the address {address} of {record.project}/{record.spec.name} is "

@@ -1,7 +1,7 @@
-"""Refuses projects that contradict themselves, or ask for what the cluster cannot do.
+"""Validates a project on the server: refuses contradictions and unsupported settings.
 
-The Compose loader has checked most of it before, and names file and line. Other programs speak the
-API as well: what the loader refuses is refused here by the same rules.
+The Compose loader checks most of this earlier, with file and line. But other programs use the API
+too, so the same rules are enforced here.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def check_project(spec: ProjectSpec, beside: Collection[str] | None = None) -> N
     for section, entries in (("configs", spec.configs), ("secrets", spec.secrets)):
         for entry in entries:
             if len(entry.content) > CONTENT_BYTES_MAX:
-                raise _wrong(
+                raise _invalid_field(
                     f"{section}.{entry.key}.content",
                     f"has {len(entry.content)} bytes; the limit is {CONTENT_BYTES_MAX}",
                 )
@@ -59,48 +59,54 @@ def check_project(spec: ProjectSpec, beside: Collection[str] | None = None) -> N
 def _check_service(spec: ProjectSpec, service: ServiceSpec) -> None:
     field = f"services.{service.name}"
     if not 0 <= service.mode.replicas <= REPLICAS_MAX:
-        raise _wrong(
+        raise _invalid_field(
             f"{field}.deploy.replicas", f"{service.mode.replicas} is not from 0 to {REPLICAS_MAX}"
         )
     if service.dray.run is not None:
-        raise _wrong(f"{field}.x-dray.run", "can only be set by the cluster")
+        raise _invalid_field(f"{field}.x-dray.run", "can only be set by the cluster")
     if not 0 <= (service.dray.failover_delay_s or 0.0) <= FAILOVER_DELAY_MAX_S:
-        raise _wrong(f"{field}.x-dray.failover_delay", "must be from 0s to 24h")
+        raise _invalid_field(f"{field}.x-dray.failover_delay", "must be from 0s to 24h")
     if service.dray.schedule and service.mode.kind not in JOB_KINDS:
-        raise _wrong(f"{field}.x-dray.schedule", "is for jobs, and this service is not a job")
+        raise _invalid_field(
+            f"{field}.x-dray.schedule", "is for jobs, and this service is not a job"
+        )
     if service.dray.schedule not in ("", ONLY_BY_HAND):
         try:
             Schedule.of(service.dray.schedule, service.dray.schedule_timezone)
         except InvalidRequest as error:
-            raise _wrong(f"{field}.x-dray.schedule", f"has no time: {error.message}") from error
+            raise _invalid_field(
+                f"{field}.x-dray.schedule", f"has no time: {error.message}"
+            ) from error
     container = service.task.container
     if not container.image.reference:
-        raise _wrong(f"{field}.image", "is empty")
+        raise _invalid_field(f"{field}.image", "is empty")
     mounted = (m.source for m in container.mounts if m.kind is MountKind.VOLUME and m.source)
     used = {
-        "networks": (each.network for each in service.task.networks),
+        "networks": (attachment.network for attachment in service.task.networks),
         "volumes": mounted,
-        "configs": (each.source for each in container.configs),
-        "secrets": (each.source for each in container.secrets),
+        "configs": (mount.source for mount in container.configs),
+        "secrets": (mount.source for mount in container.secrets),
     }
     for section, names in used.items():
         known = {entry.key for entry in getattr(spec, section)}
         for name in names:
             if name not in known:
-                raise _wrong(f"{field}.{section}", f"{name!r} is not among the project's {section}")
+                raise _invalid_field(
+                    f"{field}.{section}", f"{name!r} is not among the project's {section}"
+                )
 
 
 def _check_unique(section: str, names: Iterable[str]) -> None:
     seen: set[str] = set()
     for name in names:
         if not name:
-            raise _wrong(section, "has an entry without a name")
+            raise _invalid_field(section, "has an entry without a name")
         if name in seen:
-            raise _wrong(f"{section}.{name}", "occurs twice")
+            raise _invalid_field(f"{section}.{name}", "occurs twice")
         seen.add(name)
 
 
-def _wrong(field: str, text: str) -> InvalidRequest:
+def _invalid_field(field: str, text: str) -> InvalidRequest:
     return InvalidRequest(f"{field} {text}", context={"field": field})
 
 
@@ -118,13 +124,13 @@ def check_room(snapshot: Snapshot, project: str, services: Iterable[ServiceSpec]
     Raises:
         InvalidRequest: The message says how many the cluster can hold.
     """
-    nodes, each_max = len(snapshot.nodes), snapshot.cluster.limits.tasks_per_node_max
-    most = nodes * each_max
+    nodes, per_node = len(snapshot.nodes), snapshot.cluster.limits.tasks_per_node_max
+    most = nodes * per_node
     for service in services:
         if nodes and service.mode.replicas > most:
             raise InvalidRequest(
                 f"{service.mode.replicas} replicas of {project}/{service.name}: the cluster has "
-                f"room for {most} ({each_max} on each of {nodes} "
+                f"room for {most} ({per_node} on each of {nodes} "
                 f"{'node' if nodes == 1 else 'nodes'})",
                 hint=f"ask for at most {most}, or add nodes first",
                 context={"field": f"services.{service.name}.deploy.replicas"},

@@ -1,4 +1,4 @@
-"""Decides which configs, secrets and credentials a project refers to, and which must be stored.
+"""Decides which configs, secrets and credentials ("contents") an apply must store.
 
 Each is stored under a digest of its content before the project that refers to it. Until then it has
 no effect, so the project's own write stays one transaction. The digest of a secret includes a
@@ -36,7 +36,7 @@ _SALT_BYTES: Final = 16
 _REGISTRY: Final = re.compile(r"[A-Za-z0-9.-]{1,253}(:[0-9]{1,5})?|\[[0-9a-fA-F:]+\](:[0-9]{1,5})?")
 
 Known: TypeAlias = Mapping[tuple[ContentKind, str], ContentRecord]
-"""What a project has already, by kind and key, and what others have, by kind and "name:…"."""
+"""The stored contents: the project's by kind and key, other projects' by kind and "name:…"."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,8 +52,8 @@ def without_bytes(spec: ProjectSpec) -> ProjectSpec:
     return dataclasses.replace(
         spec,
         services=(),
-        configs=tuple(dataclasses.replace(each, content=b"") for each in spec.configs),
-        secrets=tuple(dataclasses.replace(each, content=b"") for each in spec.secrets),
+        configs=tuple(dataclasses.replace(config, content=b"") for config in spec.configs),
+        secrets=tuple(dataclasses.replace(secret, content=b"") for secret in spec.secrets),
     )
 
 
@@ -94,13 +94,13 @@ def contents_of(
         for entry in entries:
             content, driver = entry.content, entry.template_driver
             if entry.external:
-                there = _external(entry, kind, known)
-                content, driver = there.content, driver or there.ref.template_driver
+                external = _find_external(entry, kind, known)
+                content, driver = external.content, driver or external.ref.template_driver
             wanted = ContentRef(kind, entry.key, entry.name, b"", 0, driver)
-            keep(_record(wanted, content, known, now_unix_s, random_bytes))
-    for registry, auth in sorted(_credentials(credentials, known).items()):
+            keep(_content_record(wanted, content, known, now_unix_s, random_bytes))
+    for registry, auth in sorted(_merge_credentials(credentials, known).items()):
         wanted = ContentRef(ContentKind.REGISTRY_AUTH, registry)
-        keep(_record(wanted, auth, known, now_unix_s, random_bytes))
+        keep(_content_record(wanted, auth, known, now_unix_s, random_bytes))
     if len(refs) > CONTENTS_MAX:
         raise ResourceExhausted(
             f"project {spec.name} has {len(refs)} configs, secrets and credentials; "
@@ -109,7 +109,9 @@ def contents_of(
     return ContentsChange(tuple(refs), tuple(puts))
 
 
-def _external(entry: ConfigSpec | SecretSpec, kind: ContentKind, known: Known) -> ContentRecord:
+def _find_external(
+    entry: ConfigSpec | SecretSpec, kind: ContentKind, known: Known
+) -> ContentRecord:
     """Return what another project made, found by its full name."""
     record = known.get((kind, f"name:{entry.name}")) or known.get((kind, entry.key))
     if record is None:
@@ -123,8 +125,8 @@ def _external(entry: ConfigSpec | SecretSpec, kind: ContentKind, known: Known) -
     return record
 
 
-def _credentials(given: Mapping[str, bytes], known: Known) -> dict[str, bytes]:
-    found = {
+def _merge_credentials(given: Mapping[str, bytes], known: Known) -> dict[str, bytes]:
+    credentials = {
         key: record.content
         for (kind, key), record in known.items()
         if kind is ContentKind.REGISTRY_AUTH
@@ -137,13 +139,13 @@ def _credentials(given: Mapping[str, bytes], known: Known) -> dict[str, bytes]:
                 f"the credentials for {registry} have {len(auth)} bytes; "
                 f"the limit is {AUTH_BYTES_MAX}"
             )
-        found.pop(registry, None)
+        credentials.pop(registry, None)
         if auth:
-            found[registry] = auth
-    return found
+            credentials[registry] = auth
+    return credentials
 
 
-def _record(
+def _content_record(
     wanted: ContentRef,
     content: bytes,
     known: Known,

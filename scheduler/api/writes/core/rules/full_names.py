@@ -1,8 +1,8 @@
-"""Refuses networks, volumes, configs and secrets whose full name another project has by chance.
+"""Refuses networks, volumes, configs and secrets whose default name collides across projects.
 
-Their full name is the project's, an underscore and the key, and a project's name may have
-underscores: `data` of `my_shop` is called like `shop_data` of `my`. Two projects that name one
-thing on purpose, with `name:`, share it.
+The default name is the project's name, an underscore and the key. Project names may contain
+underscores, so `data` of `my_shop` collides with `shop_data` of `my`. Two projects that choose the
+same `name:` on purpose share the object.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _SECTIONS: Final = ("networks", "volumes", "configs", "secrets")
 
 
 def check_full_names(snapshot: Snapshot, spec: ProjectSpec) -> None:
-    """Refuse a project if something of it would be another project's.
+    """Refuse a project if one of its default names belongs to another project.
 
     Raises:
         AlreadyExists: With the path of the entry in `context["field"]`.
@@ -28,7 +28,7 @@ def check_full_names(snapshot: Snapshot, spec: ProjectSpec) -> None:
         for entry in getattr(spec, section):
             if entry.external or entry.name != f"{spec.name}_{entry.key}":
                 continue
-            other = _other(snapshot, spec.name, section, entry.name)
+            other = _colliding_project(snapshot, spec.name, section, entry.name)
             if other:
                 field = f"{section}.{entry.key}"
                 raise AlreadyExists(
@@ -38,14 +38,14 @@ def check_full_names(snapshot: Snapshot, spec: ProjectSpec) -> None:
                 )
 
 
-def _other(snapshot: Snapshot, project: str, section: str, name: str) -> str:
+def _colliding_project(snapshot: Snapshot, project: str, section: str, name: str) -> str:
     """Return the other project that has something of this full name by default, or nothing."""
-    at = name.find("_")
-    while at >= 0:
-        owner, key = name[:at], name[at + 1 :]
+    split = name.find("_")
+    while split >= 0:
+        owner, key = name[:split], name[split + 1 :]
         record = snapshot.projects.get(owner) if owner != project else None
         entries = getattr(record.spec, section) if record else ()
-        if any(each.key == key and each.name == name and not each.external for each in entries):
+        if any(entry.key == key and entry.name == name and not entry.external for entry in entries):
             return owner
-        at = name.find("_", at + 1)
+        split = name.find("_", split + 1)
     return ""

@@ -1,4 +1,4 @@
-"""Chooses the ports that services publish on all nodes; refuses ports and routes that are taken.
+"""Allocates published ports, and refuses ports and ingress routes that are already taken.
 
 Two services of one file that want the same are refused before: `dray/compose/checks/acceptance.py`.
 """
@@ -21,7 +21,7 @@ __all__ = ["with_ports"]
 
 CHOSEN_PORTS: Final = range(30_000, 32_768)  # below Linux's ephemeral ports, as in Docker Swarm
 _Port = tuple[int, PortProtocol]
-_Taken = dict[_Port, Listeners[str]]  # services that have a port, "shop/web"
+_PortOwners = dict[_Port, Listeners[str]]  # services that have a port, "shop/web"
 
 
 def with_ports(
@@ -41,47 +41,55 @@ def with_ports(
             a route does.
         ResourceExhausted: No port is left in the range, or the proxies cannot take the routes.
     """
-    asked = list(services)
-    names = {service.name for service in asked}
+    requested = list(services)
+    names = {service.name for service in requested}
     others = {
         f"{key.project}/{key.service}": record.spec
         for key, record in snapshot.services.items()
         if key.project != project or key.service not in names
     }
-    others = {owner: _taking(owner, spec) for owner, spec in others.items()}
-    _check_host_ports(others, project, [_taking(f"{project}/{each.name}", each) for each in asked])
-    _check_routes(others, project, asked)
-    check_route_limits(snapshot, project, asked)
-    taken: _Taken = {}
+    others = {owner: _with_reserved_ports(owner, spec) for owner, spec in others.items()}
+    _check_host_ports(
+        others,
+        project,
+        [
+            _with_reserved_ports(f"{project}/{spec_asked.name}", spec_asked)
+            for spec_asked in requested
+        ],
+    )
+    _check_routes(others, project, requested)
+    check_route_limits(snapshot, project, requested)
+    taken: _PortOwners = {}
     for owner, spec in others.items():
-        _take(taken, owner, spec.ports)
-    for service in asked:
-        fixed = [port for port in service.ports if not _is_open(port)]
-        _take(taken, f"{project}/{service.name}", fixed)
-    for spec in (*others.values(), *asked):
+        _reserve_ports(taken, owner, spec.ports)
+    for service in requested:
+        fixed = [port for port in service.ports if not _is_dynamic(port)]
+        _reserve_ports(taken, f"{project}/{service.name}", fixed)
+    for spec in (*others.values(), *requested):
         for port in spec.ports:
             if port.mode is PublishMode.HOST and port.published:
                 for number in range(port.published, (port.published_end or port.published) + 1):
                     taken.setdefault((number, port.protocol), Listeners())
     return [
-        _chosen(snapshot, ServiceKey(project, service.name), service, taken) for service in asked
+        _assign_dynamic_ports(snapshot, ServiceKey(project, service.name), service, taken)
+        for service in requested
     ]
 
 
-def _taking(owner: str, spec: ServiceSpec) -> ServiceSpec:
+def _with_reserved_ports(owner: str, spec: ServiceSpec) -> ServiceSpec:
     """Return a service with the ports that it takes from others."""
     return with_ports_of_proxy(ServiceKey(*owner.split("/", 1)), spec)
 
 
 def _check_routes(
-    others: Mapping[str, ServiceSpec], project: str, asked: list[ServiceSpec]
+    others: Mapping[str, ServiceSpec], project: str, requested: list[ServiceSpec]
 ) -> None:
     """Refuse a host name and path that another service has.
 
     Raises:
         AlreadyExists: The message says which.
     """
-    names = {f"{project}/{service.name}": service for service in asked if service.dray.ingress}
+    names = {f"{project}/{service.name}": service for service in requested if service.dray.ingress}
     if not names:
         return
     for owner, _, message in clashes((*others.items(), *names.items())):
@@ -93,12 +101,12 @@ def _check_routes(
             )
 
 
-def _is_open(port: PublishedPort) -> bool:
+def _is_dynamic(port: PublishedPort) -> bool:
     """Return whether dray chooses the port, of all or of a range. With `mode: host` Docker does."""
     return port.mode is PublishMode.INGRESS and (not port.published or bool(port.published_end))
 
 
-def _take(taken: _Taken, owner: str, ports: Iterable[PublishedPort]) -> None:
+def _reserve_ports(taken: _PortOwners, owner: str, ports: Iterable[PublishedPort]) -> None:
     for port in ports:
         if port.mode is not PublishMode.INGRESS or not port.published:
             continue
@@ -106,56 +114,56 @@ def _take(taken: _Taken, owner: str, ports: Iterable[PublishedPort]) -> None:
         other = next((name for name in held.on(port.listens_on) if name != owner), "")
         held.add(port.listens_on, owner)
         if other:
-            shown = f"{port.published}/{port.protocol.name.lower()}"
+            label = f"{port.published}/{port.protocol.name.lower()}"
             raise AlreadyExists(
-                f"port {shown} of {owner} is published by {other} already",
+                f"port {label} of {owner} is published by {other} already",
                 hint="publish another port, or use `mode: host`",
                 context={"field": f"services.{owner.partition('/')[2]}.ports"},
             )
 
 
 def _check_host_ports(
-    others: Mapping[str, ServiceSpec], project: str, asked: list[ServiceSpec]
+    others: Mapping[str, ServiceSpec], project: str, requested: list[ServiceSpec]
 ) -> None:
     """Refuse a port of single nodes that is published on all of them, and the reverse.
 
     Raises:
         AlreadyExists: No node could give both.
     """
-    everyone = {**others, **{f"{project}/{service.name}": service for service in asked}}
-    held: dict[PublishMode, _Taken] = {PublishMode.HOST: {}, PublishMode.INGRESS: {}}
+    everyone = {**others, **{f"{project}/{service.name}": service for service in requested}}
+    held: dict[PublishMode, _PortOwners] = {PublishMode.HOST: {}, PublishMode.INGRESS: {}}
     for owner, spec in everyone.items():
         for port in spec.ports:
             if port.published and not port.published_end:
                 key = (port.published, port.protocol)
                 held[port.mode].setdefault(key, Listeners()).add(port.listens_on, owner)
-    for service in asked:
+    for service in requested:
         for port in service.ports:
             is_host = port.mode is PublishMode.HOST
             mode = PublishMode.INGRESS if is_host else PublishMode.HOST
             having = held[mode].get((port.published, port.protocol))
             other = next(having.on(port.listens_on), "") if having else ""
-            if other and not _is_open(port):
-                shown = f"{port.published}/{port.protocol.name.lower()}"
+            if other and not _is_dynamic(port):
+                label = f"{port.published}/{port.protocol.name.lower()}"
                 where = "on nodes (`mode: host`)" if not is_host else "on every node"
                 raise AlreadyExists(
-                    f"port {shown} of {project}/{service.name} is published {where} by {other}",
+                    f"port {label} of {project}/{service.name} is published {where} by {other}",
                     hint="publish another port",
                     context={"field": f"services.{service.name}.ports"},
                 )
 
 
-def _chosen(
-    snapshot: Snapshot, key: ServiceKey, service: ServiceSpec, taken: _Taken
+def _assign_dynamic_ports(
+    snapshot: Snapshot, key: ServiceKey, service: ServiceSpec, taken: _PortOwners
 ) -> ServiceSpec:
-    if not any(map(_is_open, service.ports)):
+    if not any(map(_is_dynamic, service.ports)):
         return service
     old = snapshot.services.get(key)
     kept = list(old.spec.ports) if old else []
     owner = f"{key.project}/{key.service}"
     ports = []
     for port in service.ports:
-        if not _is_open(port):
+        if not _is_dynamic(port):
             ports.append(port)
             continue
         number = next(_candidates(port, kept, taken), 0)

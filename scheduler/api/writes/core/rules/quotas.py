@@ -1,9 +1,9 @@
-"""Decides whether a user's quota allows a change of a project.
+"""Enforces a user's quota of CPU, memory and replicas on changes to projects.
 
-What counts is what placement sets aside: reservations, times replicas. Limits count for nothing,
-and who reserves nothing only uses up replicas. Of services with a task on every node each node
-counts that they may run on; of jobs, the tasks that may run at once, also when they have ended; of
-services that are scaled automatically, the most replicas, so that scaling never breaks a quota.
+Usage is reservations times replicas. Limits do not count, and a service without reservations uses
+only replicas. A global service counts once for each node that it may run on; a job counts the tasks
+that may run at once, even after they finish; an autoscaled service counts its maximum, so that
+scaling never exceeds a quota.
 """
 
 from __future__ import annotations
@@ -52,56 +52,61 @@ _RESOURCES: Final = (
 
 
 def takes_quota(before: Snapshot, after: Snapshot, project: str, user: User | None) -> bool:
-    """Return whether a change takes some of its maker's quota: then no other may be made meanwhile.
+    """Check a change against its user's quota; return whether it increases their usage.
 
-    What takes no more than before is allowed, however much that is.
+    If it does, the caller must exclude concurrent changes by that user. A change that uses no more
+    than before is always allowed.
 
     Args:
-        before: The store as it is.
-        after: The store with the change.
+        before: The stored state.
+        after: The state with the change.
         project: The only project that changes.
-        user: Who changes it; None: it is not known, and nothing is bounded.
+        user: The calling user; None: unknown, and no quota applies.
 
     Raises:
-        ResourceExhausted: It takes more than is left. The message has the numbers.
+        ResourceExhausted: It needs more than is left. The message has the numbers.
     """
     if user is None or user.quota is None:
         return False
-    uses = _Uses(before.nodes.values())
+    calculator = _UsageCalculator(before.nodes.values())
     old, new = (
-        uses.sum(each.spec for each in services_of(store, project, with_runs=True).values())
+        calculator.sum(
+            record.spec for record in services_of(store, project, with_runs=True).values()
+        )
         for store in (before, after)
     )
     bounds = [getattr(user.quota, each.field) for each in _RESOURCES]
-    asked = [
+    increases = [
         0 if bound is None else max(0, more - less)
         for bound, more, less in zip(bounds, new, old, strict=True)
     ]
-    if not any(asked):
+    if not any(increases):
         return False
-    in_use = _by_project(before, user, uses)
-    told, flags = [], []
+    in_use = _usage_by_project(before, user, calculator)
+    excesses, flags = [], []
     for index, resource in enumerate(_RESOURCES):
         used = sum(amounts[index] for amounts in in_use.values())
-        if not asked[index] or used + asked[index] <= bounds[index]:
+        if not increases[index] or used + increases[index] <= bounds[index]:
             continue
-        most = max(in_use, key=lambda name: (in_use[name][index], name), default="")
+        largest = max(in_use, key=lambda name: (in_use[name][index], name), default="")
         text = resource.text
-        by = f" ({text(in_use[most][index])} by project {most})" if used else ""
-        told.append(
+        by = f" ({text(in_use[largest][index])} by project {largest})" if used else ""
+        excesses.append(
             f"{resource.name}: {text(used)} of {text(bounds[index])} in use{by}, "
-            f"{text(asked[index])} more needed"
+            f"{text(increases[index])} more needed"
         )
-        flags.append(f"{resource.flag} {text(used + asked[index])}")
-    if told:
+        flags.append(f"{resource.flag} {text(used + increases[index])}")
+    if excesses:
         raise ResourceExhausted(
-            f"this exceeds the quota of {user.name}. {'; '.join(told)}",
+            f"this exceeds the quota of {user.name}. {'; '.join(excesses)}",
             hint=f"use less, or ask an admin for: `dray user set {user.name} {' '.join(flags)}`",
         )
     return True
 
 
-def _by_project(snapshot: Snapshot, user: User, uses: _Uses) -> Mapping[str, _Amounts]:
+def _usage_by_project(
+    snapshot: Snapshot, user: User, uses: _UsageCalculator
+) -> Mapping[str, _Amounts]:
     """Return what each project uses that a user may change."""
     specs: dict[str, list[ServiceSpec]] = {}
     for key, record in snapshot.services.items():
@@ -113,7 +118,7 @@ def _by_project(snapshot: Snapshot, user: User, uses: _Uses) -> Mapping[str, _Am
     }
 
 
-class _Uses:
+class _UsageCalculator:
     """Adds up what services use on some nodes."""
 
     def __init__(self, nodes: Iterable[NodeRecord]) -> None:
@@ -131,7 +136,7 @@ class _Uses:
         return cpu_millis, memory_bytes, replicas
 
     def _tasks(self, spec: ServiceSpec) -> int:
-        """Return how many tasks of a service run at once; a job by the clock counts as one run."""
+        """Return how many tasks of a service run at once; a scheduled job counts as one run."""
         if spec.dray.run is not None and spec.dray.run.due_unix_s:
             return 0
         mode = spec.mode

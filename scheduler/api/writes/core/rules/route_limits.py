@@ -1,4 +1,4 @@
-"""Refuses routes that the proxies could not be given: they all travel in one message."""
+"""Refuses ingress routes that would not fit in the one message that configures the proxies."""
 
 from __future__ import annotations
 

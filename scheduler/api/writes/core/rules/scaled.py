@@ -1,7 +1,7 @@
-"""Decides how writes of a project go together with automatic scaling.
+"""Reconciles `deploy.replicas` and `dray scale` with autoscaling when a project is written.
 
-`deploy.replicas` is where a new service begins. After that what runs counts, whatever is applied,
-until a user scales the service.
+`deploy.replicas` is only the initial count of a new autoscaled service. Later applies keep the
+current count, until a user scales the service.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def check_scale(service: ServiceSpec, replicas: int) -> None:
 
 
 def scale_notes(snapshot: Snapshot, project: str, names: Iterable[str]) -> Iterator[str]:
-    """Yield what users should know who have scaled services that are scaled automatically."""
+    """Yield warnings for a user who has manually scaled autoscaled services."""
     services = services_of(snapshot, project)
     for name in sorted(names):
         spec = services[name].spec if name in services else None

@@ -1,12 +1,12 @@
 """Decides what happens to a volume whose options, driver or labels have changed in the file.
 
-Docker uses them only when it creates a volume, and later returns the existing one. A volume that
-holds data therefore stays as it is, or the change is refused: data is never replaced by an empty
-volume. A volume without data of its own (tmpfs, NFS, a bound folder …) is created again under
-another name, since containers may still use the first one. The project's record keeps that name.
+Docker uses them only when it creates a volume, and later returns the existing one. So a volume that
+holds data stays as it is, or the change is refused: data is never replaced by an empty volume. A
+volume without its own data (tmpfs, NFS, a bound directory …) is recreated under another name, since
+containers may still use the first one. The project's record keeps that name.
 
-Nor do replicas lose sight of their data because the file lets them have a volume each, or one for
-all: only the first one's would stay the same.
+Switching between one volume per replica and one shared by all is refused too, because only the
+first replica would keep its data.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ from dray.templates.swarm import OF_OTHER_SLOTS, has_placeholders
 
 __all__ = ["with_volumes"]
 
-_ANEW: Final = re.compile(r"(.+)\.anew(\d+)")
-_MADE_WITH: Final = ("driver", "driver_opts", "labels")
+_RECREATED_NAME: Final = re.compile(r"(.+)\.anew(\d+)")
+_CREATION_FIELDS: Final = ("driver", "driver_opts", "labels")
 
 
 def with_volumes(snapshot: Snapshot, spec: ProjectSpec) -> ProjectSpec:
@@ -54,7 +54,7 @@ def with_volumes(snapshot: Snapshot, spec: ProjectSpec) -> ProjectSpec:
         if volume.key in before and not volume.external:
             _refuse_regrouping(snapshot, spec, before[volume.key].name, volume)
     volumes = tuple(
-        _named(snapshot, spec.name, before[volume.key], volume)
+        _resolve_name(snapshot, spec.name, before[volume.key], volume)
         if volume.key in before and not volume.external
         else volume
         for volume in spec.volumes
@@ -89,7 +89,7 @@ def _refuse_regrouping(
 
 def _last_replicas(snapshot: Snapshot, record: ServiceRecord) -> int:
     """Return how many replicas a service has, or had before it was stopped."""
-    numbers = (each.spec.mode.replicas for each in revisions_of(snapshot, record))
+    numbers = (revision.spec.mode.replicas for revision in revisions_of(snapshot, record))
     return next(filter(None, numbers), 0)
 
 
@@ -100,30 +100,34 @@ def _mounts(record: ServiceRecord, volume: VolumeSpec) -> bool:
     )
 
 
-def _named(snapshot: Snapshot, project: str, old: VolumeSpec, new: VolumeSpec) -> VolumeSpec:
-    """Return a volume that was there before under the name that it has, or gets."""
-    anew = _ANEW.fullmatch(old.name)
+def _resolve_name(snapshot: Snapshot, project: str, old: VolumeSpec, new: VolumeSpec) -> VolumeSpec:
+    """Return a previously declared volume under its existing name, or a new one if recreated."""
+    anew = _RECREATED_NAME.fullmatch(old.name)
     if new.name not in (old.name, anew[1] if anew else ""):
         # Its name is new in the file, too: another volume, with the data that it may have.
         is_known = VolumeKey(project, new.name) in snapshot.volume_pins
-        return new if _keeps_data(new) or not is_known else _anew(snapshot, project, new)
-    changed = [field for field in _MADE_WITH if getattr(old, field) != getattr(new, field)]
+        return (
+            new if _keeps_data(new) or not is_known else _with_unused_name(snapshot, project, new)
+        )
+    changed = [field for field in _CREATION_FIELDS if getattr(old, field) != getattr(new, field)]
     pin = snapshot.volume_pins.get(VolumeKey(project, old.name))
-    if not changed or (pin is None and not _may_be_made(snapshot, project, old)):
+    if not changed or (pin is None and not _may_exist(snapshot, project, old)):
         return dataclasses.replace(new, name=old.name)
     if _keeps_data(old) and (pin is None or pin.is_made):
         path = f"volumes.{new.key}"
         raise FailedPrecondition(
-            f"{path}: volume {old.name} exists with data, and its {_words(changed)} cannot "
+            f"{path}: volume {old.name} exists with data, and its {_format_fields(changed)} cannot "
             "be changed any more",
             hint="undo the change in the file, or name another volume with `name:`; `dray down "
             "--volumes` removes the data",
             context={"field": f"{path}.{changed[0]}"},
         )
-    return _anew(snapshot, project, new, int(anew[2]) + 1 if anew else 2)
+    return _with_unused_name(snapshot, project, new, int(anew[2]) + 1 if anew else 2)
 
 
-def _anew(snapshot: Snapshot, project: str, volume: VolumeSpec, first: int = 2) -> VolumeSpec:
+def _with_unused_name(
+    snapshot: Snapshot, project: str, volume: VolumeSpec, first: int = 2
+) -> VolumeSpec:
     """Return a volume under a name that none of the project's has had."""
     names = (f"{volume.name}.anew{number}" for number in itertools.count(first))
     pins = snapshot.volume_pins
@@ -131,7 +135,7 @@ def _anew(snapshot: Snapshot, project: str, volume: VolumeSpec, first: int = 2) 
     return dataclasses.replace(volume, name=free)
 
 
-def _words(changed: list[str]) -> str:
+def _format_fields(changed: list[str]) -> str:
     words = {"driver": "driver", "driver_opts": "options", "labels": "labels"}
     return " and ".join(words[field] for field in changed)
 
@@ -140,8 +144,8 @@ def _keeps_data(volume: VolumeSpec) -> bool:
     return keeps_data(volume.driver, volume.driver_opts)
 
 
-def _may_be_made(snapshot: Snapshot, project: str, volume: VolumeSpec) -> bool:
-    """Return whether a node may have made a volume that has no pin.
+def _may_exist(snapshot: Snapshot, project: str, volume: VolumeSpec) -> bool:
+    """Return whether a node may have created a volume that has no pin.
 
     Volumes of services with a task on every node have none, nor have those whose data is elsewhere
     or another driver's, nor any by the name that the file gives it with placeholders: then it is
