@@ -124,9 +124,11 @@ class CliSettings:
         }
         saved, problem = _context(from_flags, from_environment, Contexts(config_folder(environ)))
         if saved is not None:
-            own = _context_values(saved)
+            from_context = _context_values(saved)
             from_environment = (
-                from_environment | own if "context" in from_flags else own | from_environment
+                from_environment | from_context
+                if "context" in from_flags
+                else from_context | from_environment
             )
         values = _file_values(environ) | from_environment | from_flags
         is_color = not (environ.get("NO_COLOR") or flags.get("no_color"))
@@ -145,7 +147,7 @@ def _context(
         contexts: The user's saved contexts.
     """
     name = asked.get("context")
-    if name is None and any(each in told for each in _TLS):
+    if name is None and any(name in told for name in _TLS):
         return None, None
     host = None if name else asked.get("host") or told.get("host")
     chosen = str((name or told.get("context") or (contexts.in_use(), ""))[0])
@@ -210,7 +212,7 @@ def _format(given: tuple[Any, str] | None) -> OutputFormat | None:
     try:
         return OutputFormat(value)
     except ValueError:
-        names = ", ".join(each.value for each in OutputFormat)
+        names = ", ".join(member.value for member in OutputFormat)
         raise UsageError(
             f"{source}: {value!r} is not an output format", hint=f"one of {names}"
         ) from None

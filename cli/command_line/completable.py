@@ -108,8 +108,8 @@ def _list_services(context: Context) -> list[str]:
     try:
         return services_here(context)
     except UsageError:
-        found = _ask(context, lambda client: client.list_services()).services
-        return [f"{service.record.project}/{service.record.spec.name}" for service in found]
+        services = _ask(context, lambda client: client.list_services()).services
+        return [f"{service.record.project}/{service.record.spec.name}" for service in services]
 
 
 def _list_tasks(context: Context) -> list[str]:
@@ -127,10 +127,10 @@ def _list_tasks(context: Context) -> list[str]:
         )
         project = project_of(given, context)
     try:
-        found = _ask(context, lambda client: client.list_tasks(project)).tasks
+        tasks = _ask(context, lambda client: client.list_tasks(project)).tasks
     except DrayError:
         return services  # fall back to the Compose file's services
-    slots = [task.slot for task in found]
+    slots = [task.slot for task in tasks]
     counts = Counter(slot.service_key for slot in slots)
     several = [
         f"{'' if is_here else f'{slot.project}/'}{slot.service}.{slot.slot}"
@@ -145,8 +145,10 @@ def _list_volumes(context: Context) -> list[str]:
     from dray.cli.storage.core import is_anonymous, shown_name
 
     async def of(client: Client) -> set[str]:
-        found = (await ask_nodes(client)).nodes.values()
-        return {shown_name(v) for each in found for v in each.volumes if not is_anonymous(v)}
+        storages = (await ask_nodes(client)).nodes.values()
+        return {
+            shown_name(v) for storage in storages for v in storage.volumes if not is_anonymous(v)
+        }
 
     return list(_ask(context, of))
 

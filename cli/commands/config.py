@@ -24,22 +24,24 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_compose(parser)
     add_format(parser, OutputFormat.YAML, OutputFormat.JSON)
     parser.add_argument("--no-interpolate", action="store_true", help="do not replace variables")
-    shown = parser.add_mutually_exclusive_group()
-    shown.add_argument(
+    output_modes = parser.add_mutually_exclusive_group()
+    output_modes.add_argument(
         "-q",
         "--quiet",
         action="store_true",
         help="only check whether `dray up` would accept the files",
     )
-    shown.add_argument("--services", action="store_true", help="only service names, one per line")
-    shown.add_argument("--images", action="store_true", help="only images, one per line")
-    shown.add_argument("--volumes", action="store_true", help="only volumes, one per line")
-    shown.add_argument(
+    output_modes.add_argument(
+        "--services", action="store_true", help="only service names, one per line"
+    )
+    output_modes.add_argument("--images", action="store_true", help="only images, one per line")
+    output_modes.add_argument("--volumes", action="store_true", help="only volumes, one per line")
+    output_modes.add_argument(
         "--hash",
         metavar="SERVICES",
         help='only a digest of each service: names with commas between them, or "*"',
     )
-    shown.add_argument(
+    output_modes.add_argument(
         "--check",
         action="store_true",
         help="only check the files: print errors, and keys without support or effect",

@@ -34,9 +34,9 @@ class Ports:
 
 def ports(text: str) -> Ports:
     """Parse `[LOCAL:]PORT`; `:PORT` means any free local port."""
-    here, colon, there = text.rpartition(":")
-    here = here or ("0" if colon else there)
-    numbers = [int(part) if part.isdecimal() and len(part) < 6 else -1 for part in (here, there)]
+    local, colon, remote = text.rpartition(":")
+    local = local or ("0" if colon else remote)
+    numbers = [int(part) if part.isdecimal() and len(part) < 6 else -1 for part in (local, remote)]
     if not (0 <= numbers[0] <= PORT_MAX and 1 <= numbers[1] <= PORT_MAX):
         raise argparse.ArgumentTypeError(
             f"{text[:40]!r} is not a TCP port: write 8080:80, or 80 for the same port here"

@@ -45,8 +45,8 @@ def load_request(
     directory = given.project_directory and _absolute(folder, given.project_directory)
     env_files: list[str] = given.env_files or [
         path
-        for each in environment.get("COMPOSE_ENV_FILES", "").split(",")
-        if (path := each.strip())
+        for entry in environment.get("COMPOSE_ENV_FILES", "").split(",")
+        if (path := entry.strip())
     ]
     named: list[str] = list(given.files or ())
     if not named:

@@ -50,7 +50,9 @@ def astray(found: Addresses, machines: Collection[str]) -> Iterator[tuple[str, s
 
     Nodes with private addresses may be reachable under other addresses, so those are not compared.
     """
-    is_known = bool(machines) and all(ipaddress.ip_address(each).is_global for each in machines)
+    is_known = bool(machines) and all(
+        ipaddress.ip_address(address).is_global for address in machines
+    )
     for host, addresses in found.items():
         if not addresses:
             yield host, f"{host} does not exist in DNS: point it at a machine that runs a proxy"
@@ -60,15 +62,15 @@ def astray(found: Addresses, machines: Collection[str]) -> Iterator[tuple[str, s
 
 def _resolve_all(hosts: Iterable[str]) -> Addresses:
     """Look names up with the host's resolver; none is waited for beyond `WITHIN_S`."""
-    found: dict[str, frozenset[str]] = {}
+    resolved: dict[str, frozenset[str]] = {}
 
     def look_up(host: str) -> None:
         try:
-            answers = socket.getaddrinfo(host, 443, type=socket.SOCK_STREAM)
-            found[host] = frozenset(str(each[4][0]) for each in answers)
+            infos = socket.getaddrinfo(host, 443, type=socket.SOCK_STREAM)
+            resolved[host] = frozenset(str(info[4][0]) for info in infos)
         except socket.gaierror as error:
             if error.errno in (socket.EAI_NONAME, socket.EAI_NODATA):
-                found[host] = frozenset()
+                resolved[host] = frozenset()
         except (OSError, UnicodeError):
             return
 
@@ -79,4 +81,4 @@ def _resolve_all(hosts: Iterable[str]) -> Addresses:
     ends_at_s = time.monotonic() + WITHIN_S
     for thread in threads:
         thread.join(max(0.0, ends_at_s - time.monotonic()))
-    return dict(found)
+    return dict(resolved)

@@ -154,15 +154,21 @@ class _EvidenceCollector:
             if service.name in stored and stored[service.name].image_pin is None
         }
         running = await self._running_images(unpinned)
-        asked: dict[str, set[ImageLookup]] = {node: set() for node in ready[:NODES_MAX]}
-        for lookups in asked.values():
+        lookups_by_node: dict[str, set[ImageLookup]] = {node: set() for node in ready[:NODES_MAX]}
+        for lookups in lookups_by_node.values():
             lookups.update(ImageLookup(_reference(service)) for service in services)
         for service in services:
             for image_id, node in running.get(service.name, {}).items():
                 if node in ready and image_id:
-                    asked.setdefault(node, set()).add(ImageLookup(_reference(service), image_id))
-        responses = await asyncio.gather(*(self._ask_engine(*item) for item in asked.items()))
-        local = {node: found for node, found in zip(asked, responses, strict=True) if found}
+                    lookups_by_node.setdefault(node, set()).add(
+                        ImageLookup(_reference(service), image_id)
+                    )
+        responses = await asyncio.gather(
+            *(self._ask_engine(*item) for item in lookups_by_node.items())
+        )
+        local = {
+            node: images for node, images in zip(lookups_by_node, responses, strict=True) if images
+        }
         evidence = {
             service.name: _local_evidence(service, local, running.get(service.name, {}))
             for service in services
@@ -174,7 +180,8 @@ class _EvidenceCollector:
         }
         registry = await self._ask_registries(list(local)[:REGISTRY_NODES_MAX], references)
         return {
-            name: dataclasses.replace(found, registry=registry) for name, found in evidence.items()
+            name: dataclasses.replace(partial, registry=registry)
+            for name, partial in evidence.items()
         }
 
     async def _running_images(self, services: Mapping[str, str]) -> dict[str, dict[str, str]]:
@@ -197,9 +204,9 @@ class _EvidenceCollector:
     async def _ask_engine(
         self, node: str, lookups: Iterable[ImageLookup]
     ) -> dict[ImageLookup, ImageInfo]:
-        found: dict[ImageLookup, ImageInfo] = {}
-        await self._ask(node, list(lookups), found, in_registry=False)
-        return found
+        images: dict[ImageLookup, ImageInfo] = {}
+        await self._ask(node, list(lookups), images, in_registry=False)
+        return images
 
     async def _ask_registries(
         self, nodes: Sequence[str], references: Iterable[str]
@@ -209,15 +216,15 @@ class _EvidenceCollector:
             ImageLookup(reference, auth=self._credentials.get(registry_of(reference), b""))
             for reference in sorted(references)
         ]
-        found: dict[ImageLookup, ImageInfo] = {}
+        images: dict[ImageLookup, ImageInfo] = {}
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + REGISTRY_TIMEOUT_S / 2
         for node in nodes:
-            left = [item for item in lookups if item not in found or not found[item].digests]
+            left = [item for item in lookups if item not in images or not images[item].digests]
             if not left or loop.time() > deadline_s:
                 break
-            await self._ask(node, left, found, in_registry=True)
-        return {lookup.reference: info for lookup, info in found.items()}
+            await self._ask(node, left, images, in_registry=True)
+        return {lookup.reference: info for lookup, info in images.items()}
 
     async def _ask(
         self,
@@ -259,7 +266,7 @@ def _local_evidence(
 ) -> Evidence:
     by_tag = ImageLookup(_reference(service))
     return Evidence(
-        on_nodes=tuple(found[by_tag] for found in local.values() if by_tag in found),
+        on_nodes=tuple(images[by_tag] for images in local.values() if by_tag in images),
         running=tuple(
             local.get(node, {}).get(ImageLookup(by_tag.reference, image_id), ImageInfo())
             for image_id, node in running.items()

@@ -42,10 +42,10 @@ def to_send(builds: tuple[Build, ...], images: Mapping[str, LocalImage]) -> dict
         builds: What the file builds.
         images: Those of them that this host has, by reference.
     """
-    found = {build.image: images[build.image] for build in builds if build.image in images}
+    built = {build.image: images[build.image] for build in builds if build.image in images}
     return {
         sent_reference(reference, image.content or image.image_id): image.image_id
-        for reference, image in found.items()
+        for reference, image in built.items()
         if not names_registry(reference)
     }
 

@@ -39,8 +39,10 @@ def built(
     if not given.no_build and not given.dry_run:
         _build(given, context, loaded)
     names = {service.name for service in loaded.project.services}
-    own = tuple(each for each in loaded.builds if each.service in names)  # not what they build on
-    loaded = dataclasses.replace(loaded, builds=own)
+    selected = tuple(
+        spec for spec in loaded.builds if spec.service in names
+    )  # not what they build on
+    loaded = dataclasses.replace(loaded, builds=selected)
     try:
         local = _inspect_built_images(loaded.builds) if has_docker() else {}
     except FailedPrecondition:
@@ -61,21 +63,21 @@ def _inspect_built_images(builds: Iterable[Build]) -> dict[str, LocalImage]:
 
     A multi-platform image is identified by its id, which covers all platforms.
     """
-    images = local_images(each.image for each in builds)
-    for each in builds:
-        platforms: Any = each.options.get("platforms") or ()
-        if each.image in images and len(platforms) > 1:
-            images[each.image] = dataclasses.replace(images[each.image], content="")
+    images = local_images(spec.image for spec in builds)
+    for spec in builds:
+        platforms: Any = spec.options.get("platforms") or ()
+        if spec.image in images and len(platforms) > 1:
+            images[spec.image] = dataclasses.replace(images[spec.image], content="")
     return images
 
 
 def _check_images_exist(loaded: Loaded, local: Collection[str]) -> None:
     """Refuse a service whose image can only come from a local build and was not built."""
     services = cast("dict[str, Any]", loaded.config["services"])
-    for each in loaded.builds:
-        if each.image not in local and not services[each.service].get("image"):
+    for spec in loaded.builds:
+        if spec.image not in local and not services[spec.service].get("image"):
             raise FailedPrecondition(
-                f"the image of {each.service} has to be built, and --no-build forbids it",
+                f"the image of {spec.service} has to be built, and --no-build forbids it",
                 hint="omit --no-build, or name an image in a registry with `image:`",
             )
 
@@ -89,18 +91,18 @@ def _deployed_references(context: Context, project: str) -> frozenset[str]:
     except NotFound:
         return frozenset()
     services = spec.services if spec is not None else ()
-    return frozenset(each.task.container.image.reference for each in services)
+    return frozenset(service.task.container.image.reference for service in services)
 
 
 def _build(given: argparse.Namespace, context: Context, loaded: Loaded) -> None:
     """Build what is asked for or missing, and push what its registry lacks."""
     config = cast("dict[str, Any]", loaded.config)
-    images = {each.service: each.image for each in loaded.builds}
+    images = {spec.service: spec.image for spec in loaded.builds}
     present = {} if given.build else local_images(images.values())
-    for each in must_build(loaded.builds, config["services"], present, is_forced=given.build):
-        platform = config["services"][each.service].get("platform") or ""
+    for spec in must_build(loaded.builds, config["services"], present, is_forced=given.build):
+        platform = config["services"][spec.service].get("platform") or ""
         secrets = config.get("secrets") or {}
-        command = build_command(each, secrets, images, platform)
+        command = build_command(spec, secrets, images, platform)
         build(command, context.err, dict(context.settings.environment))
     to_push = {
         reference: image

@@ -136,8 +136,8 @@ class LocalFiles:
 
 def _is_hidden(target: str, folder: str, taken: Collection[str]) -> bool:
     """Return whether something else is mounted over a file of a mounted directory."""
-    inner = (each for each in taken if each.startswith(f"{folder.rstrip('/')}/"))
-    return any(f"{target}/".startswith(f"{each.rstrip('/')}/") for each in inner)
+    inner = (path for path in taken if path.startswith(f"{folder.rstrip('/')}/"))
+    return any(f"{target}/".startswith(f"{path.rstrip('/')}/") for path in inner)
 
 
 def with_copies(

@@ -34,6 +34,6 @@ def mount_warnings(
     project: ProjectSpec, canonical: Canonical, request: LoadRequest
 ) -> list[Problem]:
     """Return the bind mounts that a first `dray up` to a remote cluster refuses."""
-    folder = request.project_directory or posixpath.dirname(request.files[0])
-    files = LocalFiles(folder, read_source, canonical.local_sources)
+    directory = request.project_directory or posixpath.dirname(request.files[0])
+    files = LocalFiles(directory, read_source, canonical.local_sources)
     return plan_mounts(project, canonical.config, files, ClusterFacts()).refusals

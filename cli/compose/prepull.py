@@ -81,7 +81,7 @@ async def fetch_first(
     with Transfers(context.err, is_color=context.settings.is_color) as progress:
         try:
             async with asyncio.timeout(ALL_WITHIN_S):
-                await _gather_or_cancel(fetch(each) for each in wanted)
+                await _gather_or_cancel(fetch(pull) for pull in wanted)
         except TimeoutError:
             text = f"new images are still being pulled after {ALL_WITHIN_S:g} s; continuing"
             progress.say(f"dray: warning: {text}")
@@ -95,11 +95,11 @@ async def _pending(
         old = (await client.get_project(project.name, with_environment=False)).spec
     except NotFound:
         return []
-    before = {each.name: each for each in old.services} if old else {}
+    before = {spec.name: spec for spec in old.services} if old else {}
     changed = {
-        each.name: each.pinned_image
-        for each in project.services
-        if each.name in before and _needs_pull(before[each.name], each)
+        spec.name: spec.pinned_image
+        for spec in project.services
+        if spec.name in before and _needs_pull(before[spec.name], spec)
     }
     if not changed:
         return []
@@ -172,24 +172,24 @@ class _PullBatch:
         return has_any
 
     async def _fetch_on(self, node: str) -> bool:
-        image, name, shown = self._pending.image, self._pending.name, self._progress
+        image, name, progress = self._pending.image, self._pending.name, self._progress
         replies = self._client.fetch_image(node, image, project=self._project)
         try:
             async with contextlib.aclosing(replies):
                 async for update in replies:
                     self._record_first_response(node, is_pulling=True)
-                    shown.note("pulling", name, node, update.done_bytes, update.total_bytes)
+                    progress.note("pulling", name, node, update.done_bytes, update.total_bytes)
         except DrayError as error:
             if error.context.get("image") == image.reference:
                 reason = short_digests(error.message)
                 self._refusals.append(f"{node} cannot pull {name}: {reason}")
             elif error.code is not ErrorCode.UNIMPLEMENTED:  # that one is of the last release
                 text = f"{node} could not pull {name} in advance: {error.message}"
-                shown.say(f"dray: warning: {text}")
+                progress.say(f"dray: warning: {text}")
             has_it = False
         else:
             has_it = True
-        shown.end(name, node)
+        progress.end(name, node)
         self._record_first_response(node, is_pulling=False)
         return has_it
 

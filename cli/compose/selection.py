@@ -33,7 +33,7 @@ def select(
         wanted.add(name)
         others = [dependency.service for dependency in services[name].depends_on]
         steps = {pre_start_name(name, number) for number in range(1, len(others) + 1)}
-        pending += [each for each in others if with_dependencies or each in steps]
+        pending += [other for other in others if with_dependencies or other in steps]
     kept = tuple(service for service in project.services if service.name in wanted)
     return dataclasses.replace(project, services=kept)
 

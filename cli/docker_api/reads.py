@@ -168,7 +168,9 @@ class Reads:
             kept = (await client.list_revisions(record.project, record.spec.name)).revisions
             names = (await self._cluster.names(client))(record.project)
         # The one that a rollback returns to.
-        before = revert_target([each for each in kept if each.revision <= record.revision])
+        before = revert_target(
+            [revision for revision in kept if revision.revision <= record.revision]
+        )
         specs = {"Spec": record} | ({} if before is None else {"PreviousSpec": before})
         with_defaults = target.is_set("insertDefaults")
         api_specs = {
@@ -233,7 +235,7 @@ class Reads:
     ) -> list[Entry]:
         names = await self._cluster.names(client)
         cluster = await self._cluster.record(client)
-        newest = {_key_of(each): each for each in found}
+        newest = {_key_of(candidate): candidate for candidate in found}
         contexts: dict[tuple[ServiceKey, int], TaskContext] = {}
         entries = []
         for task in with_last_resort(tasks):

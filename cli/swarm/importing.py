@@ -80,7 +80,9 @@ def _write_files_and_plan(
     known = machines(listing.nodes, nodes)
     all_stacks = stacks(listing.services)
     environment = dict(context.settings.environment)
-    dray_only_nodes = sorted({each.record.name for each in nodes} - {each.name for each in known})
+    dray_only_nodes = sorted(
+        {machine.record.name for machine in nodes} - {machine.name for machine in known}
+    )
     digests = read_digests(folder)
     written = {}
     for stack in all_stacks:
@@ -127,7 +129,7 @@ def chosen_steps(plan: Plan, names: Collection[str]) -> tuple[tuple[StackMove, .
         raise NotFound(f"the Swarm has no stack {unknown[0]}", hint=f"it has {', '.join(by_name)}")
     steps = []
     for step in plan.steps:
-        step_names = [each.stack or each.project for each in step]
+        step_names = [stack.stack or stack.project for stack in step]
         if names and not set(step_names) & set(names):
             continue
         if names and (missing := [name for name in step_names if name not in names]):

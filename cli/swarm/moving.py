@@ -232,7 +232,7 @@ class Mover:
         def note(lines: list[str]) -> None:
             nonlocal ran_s
             show(lines)
-            watched = [each for each in progress.standings() if each.service in awaited]
+            watched = [standing for standing in progress.standings() if standing.service in awaited]
             if (
                 watched
                 and not ran_s

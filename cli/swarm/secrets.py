@@ -66,7 +66,7 @@ async def handed_over(
                 "update --availability active`"
             ),
         )
-    names = {text(each, "ID"): text(part(each, "Spec"), "Name") for each in listed}
+    names = {text(secret, "ID"): text(part(secret, "Spec"), "Name") for secret in listed}
     directories = await asyncio.to_thread(_system_directories)
     spec = _helper_service_spec(node, names, directories)
     async with (

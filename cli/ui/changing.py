@@ -76,7 +76,9 @@ async def planned(change: Change, client: Client, services: Mapping[str, Service
                 service.project, service.service, revision, _DRY_RUN
             )
             kept = (await client.list_revisions(service.project, service.service)).revisions
-            is_proven = all(has_served(each, kept) for each in kept if each.revision == revision)
+            is_proven = all(
+                has_served(record, kept) for record in kept if record.revision == revision
+            )
             return revert_question(change, reply.service, is_proven=is_proven)
         case SetAvailability(nodes, wanted):
             actions: list[PlannedAction] = []

@@ -34,7 +34,7 @@ def change_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
     for change in changes:
         revision = f" (revision {change.revision})" if change.revision else ""
         lines.append(f"{project}/{change.service} {word(change.kind)}{revision}")
-        lines += [f"    {_format_difference(each)}" for each in change.changes]
+        lines += [f"    {_format_difference(difference)}" for difference in change.changes]
     return lines
 
 

@@ -91,12 +91,14 @@ class ComposeForm:
                 self._declare_external("networks", target): _drop_empty(
                     {
                         "aliases": [
-                            name for name in texts(each, "Aliases") if name not in default_aliases
+                            name
+                            for name in texts(attachment, "Aliases")
+                            if name not in default_aliases
                         ],
-                        "driver_opts": part(each, "DriverOpts"),
+                        "driver_opts": part(attachment, "DriverOpts"),
                     }
                 )
-                for target, each in zip(targets, attachments, strict=True)
+                for target, attachment in zip(targets, attachments, strict=True)
             }
         }
 
@@ -216,8 +218,8 @@ def _container(spec: Json) -> Json:
         "dns_opt": texts(dns, "Options"),
         "isolation": None if spec.get("Isolation") == "default" else spec.get("Isolation"),
         "sysctls": part(spec, "Sysctls"),
-        "cap_add": [str(each).removeprefix("CAP_") for each in texts(spec, "CapabilityAdd")],
-        "cap_drop": [str(each).removeprefix("CAP_") for each in texts(spec, "CapabilityDrop")],
+        "cap_add": [str(name).removeprefix("CAP_") for name in texts(spec, "CapabilityAdd")],
+        "cap_drop": [str(name).removeprefix("CAP_") for name in texts(spec, "CapabilityDrop")],
         "ulimits": limits,
         "oom_score_adj": spec.get("OomScoreAdj"),
         "security_opt": list(_security(part(spec, "Privileges"))),

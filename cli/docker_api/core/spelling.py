@@ -81,9 +81,9 @@ def as_sent(told: Json, label: str, *, with_defaults: bool) -> Json:
             parent, _, last = path.rpartition(".")
             del (_get_path(restored, parent) if parent else restored)[last]
     sent = {
-        (kind, _NORMALIZERS[kind](each)): each
+        (kind, _NORMALIZERS[kind](spelling)): spelling
         for kind in _NORMALIZERS
-        for each in note.get(kind, ())
+        for spelling in note.get(kind, ())
     }
 
     def spelled(kind: str, own: str) -> str:
@@ -93,8 +93,8 @@ def as_sent(told: Json, label: str, *, with_defaults: bool) -> Json:
     if constraints := task.get("Placement", {}).get("Constraints"):
         constraints[:] = [spelled("Constraints", constraint) for constraint in constraints]
     for kind in ("Configs", "Secrets"):
-        for each in task["ContainerSpec"].get(kind, ()):
-            each["File"]["Name"] = spelled(kind, each["File"]["Name"])
+        for reference in task["ContainerSpec"].get(kind, ()):
+            reference["File"]["Name"] = spelled(kind, reference["File"]["Name"])
     return restored
 
 
@@ -103,8 +103,8 @@ def _spelled_strings(spec: Json, kind: str) -> Iterator[str]:
     if kind == "Constraints":
         yield from texts(part(task, "Placement"), kind)
     else:
-        for each in parts(part(task, "ContainerSpec"), kind):
-            yield text(part(each, "File"), "Name")
+        for reference in parts(part(task, "ContainerSpec"), kind):
+            yield text(part(reference, "File"), "Name")
 
 
 def _paths_at_default(spec: Json) -> list[str]:

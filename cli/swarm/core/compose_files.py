@@ -172,7 +172,8 @@ def _assign_keys(stack: Stack, names: Iterable[str]) -> Iterable[tuple[str, str]
     all_names = set(names)
     taken: set[str] = set()
     for name in sorted(
-        all_names, key=lambda each: (bool(_INVALID_KEY_CHARACTERS.search(each)), each)
+        all_names,
+        key=lambda full_name: (bool(_INVALID_KEY_CHARACTERS.search(full_name)), full_name),
     ):
         short = name.removeprefix(f"{stack.name}_") if stack.name else name
         key = short if short not in all_names else name

@@ -98,7 +98,7 @@ def constraints(told: Iterable[str], known: Iterable[Machine]) -> list[str]:
 def _translate_constraint(constraint: str, by_term: Mapping[str, Machine]) -> str:
     sign = next((sign for sign in _OPERATORS if sign in constraint), "")
     key, _, value = (
-        (each.strip() for each in constraint.partition(sign)) if sign else (constraint, "", "")
+        (piece.strip() for piece in constraint.partition(sign)) if sign else (constraint, "", "")
     )
     if key.lower() not in ("node.id", "node.hostname") or value.lower() not in by_term:
         return constraint

@@ -261,12 +261,12 @@ def run_question(change: RunJob) -> Question:
 def remove_question(change: Remove, services: Mapping[str, Service]) -> Question:
     """Return the question before services go; `services` are all that are known, by key."""
     removed = [
-        each
-        for each in services.values()
-        if each.record.project == change.project
-        and (not change.services or each.record.spec.name in change.services)
+        service
+        for service in services.values()
+        if service.record.project == change.project
+        and (not change.services or service.record.spec.name in change.services)
     ]
-    tasks = counted(sum(slot.count for each in removed for slot in each.slots), "task")
+    tasks = counted(sum(slot.count for service in removed for slot in service.slots), "task")
     lines = [
         f"{counted(len(removed), 'service')} with {tasks} {'go' if len(removed) != 1 else 'goes'}."
     ]

@@ -101,7 +101,7 @@ def _placement(spec: ServiceSpec, names: ProjectNames) -> Json:
                 for constraint in placement.constraints
             ],
             "Preferences": [
-                {"Spread": {"SpreadDescriptor": each}} for each in placement.spread_over
+                {"Spread": {"SpreadDescriptor": label}} for label in placement.spread_over
             ],
             "MaxReplicas": placement.replicas_per_node_max,
             "Platforms": [
