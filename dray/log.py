@@ -161,7 +161,7 @@ def configure(
         logger_factory=structlog.WriteLoggerFactory(output),
         cache_logger_on_first_use=False,
     )
-    _route_libraries(shared, renderer, output)
+    _route_stdlib_logging(shared, renderer, output)
 
 
 def _load_structlog() -> None:
@@ -204,7 +204,9 @@ def _renderers(is_pretty: bool) -> list[Processor]:
     ]
 
 
-def _route_libraries(shared: list[Processor], renderer: list[Processor], output: TextIO) -> None:
+def _route_stdlib_logging(
+    shared: list[Processor], renderer: list[Processor], output: TextIO
+) -> None:
     """Make the standard library's loggers write the same lines."""
     import logging
 
@@ -264,12 +266,12 @@ def canonical_line(
         yield line
         is_ok = True
     finally:
-        write, outcome = _outcome(log, line, None if is_ok else sys.exception())
+        write, outcome = _classify_outcome(log, line, None if is_ok else sys.exception())
         duration_ms = round((clock.monotonic_s() - start_s) * 1000, 3)
         write(event, **{**line.fields, "outcome": outcome, "duration_ms": duration_ms})
 
 
-def _outcome(
+def _classify_outcome(
     log: Logger, line: CanonicalLine, error: BaseException | None
 ) -> tuple[Callable[..., object], str]:
     """Return the log method and outcome for an error (or None); add its fields to the line."""

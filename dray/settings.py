@@ -134,30 +134,30 @@ def _join_list(value: object) -> str:
     return str(value)
 
 
-def _duration_s(value: object) -> object:
+def _parse_duration_s(value: object) -> object:
     """Read "1m30s"; a plain number is a number of seconds, as the setting's name says."""
     text = value.strip() if isinstance(value, str) else ""
     return parse_duration(text) if text and not _is_number(text) else value
 
 
-def _size_bytes(value: object) -> object:
+def _parse_size_bytes(value: object) -> object:
     return parse_bytes(value.strip()) if isinstance(value, str) else value
 
 
-def _path(value: object) -> Path:
+def _parse_path(value: object) -> Path:
     text = str(value)
     if not text.strip() or "\0" in text:
         raise InvalidRequest("a path must not be empty")
     return Path(text).absolute()
 
 
-def _labels(value: object) -> StringMap:
+def _parse_labels(value: object) -> StringMap:
     """Read a table, a list of "key=value", or such a list with commas."""
     if isinstance(value, Mapping):
         pairs = [(str(key), str(text)) for key, text in value.items()]
     else:
         parts = value.split(",") if isinstance(value, str) else _as_list(value)
-        pairs = [_pair(str(part)) for part in parts if str(part).strip()]
+        pairs = [_parse_label(str(part)) for part in parts if str(part).strip()]
     if len({key for key, _ in pairs}) != len(pairs):
         raise InvalidRequest("the same label occurs twice")
     if len(pairs) > LABELS_MAX:
@@ -172,7 +172,7 @@ def _as_list(value: object) -> list[object]:
     return ["=".join(item) if isinstance(item, tuple) else item for item in value]
 
 
-def _pair(text: str) -> tuple[str, str]:
+def _parse_label(text: str) -> tuple[str, str]:
     key, separator, value = text.strip().partition("=")
     if not separator or not key:
         raise InvalidRequest(f"{text!r} is not KEY=VALUE")
@@ -211,20 +211,22 @@ Urls = Annotated[
 
 DurationS = Annotated[
     float,
-    BeforeValidator(_as_validator(_duration_s)),
+    BeforeValidator(_as_validator(_parse_duration_s)),
     Field(allow_inf_nan=False),
     Flag(metavar="TIME"),
 ]
 """Seconds; text may have a unit: "500ms"."""
 
-SizeBytes = Annotated[int, BeforeValidator(_as_validator(_size_bytes)), Flag(metavar="SIZE")]
+SizeBytes = Annotated[int, BeforeValidator(_as_validator(_parse_size_bytes)), Flag(metavar="SIZE")]
 """Bytes; text may have a unit: "64m"."""
 
-FilePath = Annotated[Path, PlainValidator(_as_validator(_path)), Flag(metavar="PATH")]
+FilePath = Annotated[Path, PlainValidator(_as_validator(_parse_path)), Flag(metavar="PATH")]
 """A file or directory; a relative one is taken from the working directory at the start."""
 
 Labels = Annotated[
-    StringMap, PlainValidator(_as_validator(_labels)), Flag("--label", "K=V", is_repeated=True)
+    StringMap,
+    PlainValidator(_as_validator(_parse_labels)),
+    Flag("--label", "K=V", is_repeated=True),
 ]
 """Keys and values."""
 

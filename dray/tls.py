@@ -232,7 +232,7 @@ def client_channel(
     """
     import grpc
 
-    _keep_poller()
+    _keep_poller_thread()
     addresses = (address,) if isinstance(address, HostPort) else tuple(address)
     target = _target(addresses, has_tls=tls is not None)
     options = channel_options(message_bytes_max, pings)
@@ -280,7 +280,7 @@ def server(
     if tls is None:
         _refuse_plain_text((address,), insecure=insecure, verb="listen on")
     assert not isinstance(tls, Tls) or tls.cert, "a server without a certificate"
-    _keep_poller()
+    _keep_poller_thread()
     grpc_server = grpc.aio.server(
         interceptors=tuple(interceptors),
         options=server_options(message_bytes_max),
@@ -353,7 +353,7 @@ def _server_credentials(tls: Tls | TlsSource) -> grpc.ServerCredentials:
 
 
 @functools.cache
-def _keep_poller() -> None:
+def _keep_poller_thread() -> None:
     """Keep gRPC's polling thread for the life of the process.
 
     Else it ends with the last channel and its end is waited for within the event loop.

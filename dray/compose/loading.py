@@ -76,9 +76,9 @@ def problems_of(reading: Reading, projected: Projected) -> tuple[Problem, ...]:
 
 def refusals_of(projected: Projected) -> tuple[Problem, ...]:
     """Return the faults and unsupported settings, sorted by position."""
-    return tuple(sorted((*projected.faults, *projected.refusals), key=_order))
+    return tuple(sorted((*projected.faults, *projected.refusals), key=_sort_key))
 
 
-def _order(problem: Problem) -> tuple[bool, Position, str]:
+def _sort_key(problem: Problem) -> tuple[bool, Position, str]:
     place = problem.position
     return (place is None, place or _NOWHERE, problem.path)

@@ -432,19 +432,23 @@ def fill_content(
     variables = {variable.name: variable.value or "" for variable in container.environment}
 
     def env(*names: Value) -> str:
-        return variables.get(_name(names), "")
+        return variables.get(_name_argument(names), "")
 
     def secret(*names: Value) -> str:
         sources = {
-            name: secret.source for secret in container.secrets for name in _names(secret.target)
+            name: secret.source
+            for secret in container.secrets
+            for name in _template_names(secret.target)
         }
-        return _decode(_mounted_content(_name(names), "secret", sources, secrets))
+        return _decode(_mounted_content(_name_argument(names), "secret", sources, secrets))
 
     def config(*names: Value) -> str:
         sources = {
-            name: config.source for config in container.configs for name in _names(config.target)
+            name: config.source
+            for config in container.configs
+            for name in _template_names(config.target)
         }
-        return _decode(_mounted_content(_name(names), "config", sources, configs))
+        return _decode(_mounted_content(_name_argument(names), "config", sources, configs))
 
     functions = dict(zip(CONTENT_FUNCTIONS, (env, secret, config), strict=True))
     filled = fill(_decode(content), values.given, functions)
@@ -455,13 +459,13 @@ def _decode(content: bytes) -> str:
     return content.decode(errors="surrogateescape")
 
 
-def _name(values: tuple[Value, ...]) -> str:
+def _name_argument(values: tuple[Value, ...]) -> str:
     if len(values) != 1 or not isinstance(values[0], str):
         raise Fault("needs one name")
     return values[0]
 
 
-def _names(target: str) -> tuple[str, ...]:
+def _template_names(target: str) -> tuple[str, ...]:
     """Return the names of a mounted file in a template: its path and its short name."""
     return (target, target.removeprefix("/run/secrets/").removeprefix("/"))
 

@@ -43,7 +43,7 @@ class ArchiveWriter:
         """
         name = _encode(f"./{entry.path}")
         link = _encode(f"./{entry.link}" if entry.kind is Kind.HARD_LINK else entry.link)
-        records = _records(entry)
+        records = _pax_records(entry)
         stored_bytes = sum(length for _, length in extents)
         sparse_map = b""
         if stored_bytes < entry.size_bytes:
@@ -56,11 +56,13 @@ class ArchiveWriter:
             records["path"] = name
         if len(link) > _NAME_BYTES:
             records["linkpath"] = link
-        extension = b"".join(_record(key, value) for key, value in records.items())
-        self._write(_header(Entry("", Kind.FILE), b"x", b"./PaxHeader", b"", len(extension)))
+        extension = b"".join(_encode_pax_record(key, value) for key, value in records.items())
+        self._write(_encode_header(Entry("", Kind.FILE), b"x", b"./PaxHeader", b"", len(extension)))
         self._write(_pad(extension))
         size_bytes = len(sparse_map) + stored_bytes
-        self._write(_header(entry, TYPE_FLAGS[entry.kind], name, link, size_bytes) + sparse_map)
+        self._write(
+            _encode_header(entry, TYPE_FLAGS[entry.kind], name, link, size_bytes) + sparse_map
+        )
         written_bytes = 0
         for _, data in chunks:
             self._write(data)
@@ -78,9 +80,9 @@ class ArchiveWriter:
         self._file.write(data)
 
 
-def _records(entry: Entry) -> dict[str, bytes]:
+def _pax_records(entry: Entry) -> dict[str, bytes]:
     """Return the PAX records for what a tar header cannot hold."""
-    records = {"mtime": _time(entry.mtime_ns), "atime": _time(entry.atime_ns)}
+    records = {"mtime": _format_pax_time(entry.mtime_ns), "atime": _format_pax_time(entry.atime_ns)}
     if not entry.path:
         records["comment"] = EXACT_COMMENT.encode()
     if entry.kind is Kind.SOCKET:
@@ -92,14 +94,14 @@ def _records(entry: Entry) -> dict[str, bytes]:
     return records
 
 
-def _record(key: str, value: bytes) -> bytes:
+def _encode_pax_record(key: str, value: bytes) -> bytes:
     """Return a PAX record, whose length counts its own digits."""
     body = b" " + _encode(key) + b"=" + value + b"\n"
     digits = len(str(len(body) + len(str(len(body)))))
     return b"%d" % (len(body) + digits) + body
 
 
-def _time(time_ns: int) -> bytes:
+def _format_pax_time(time_ns: int) -> bytes:
     return b"%s%d.%09d" % (b"-" if time_ns < 0 else b"", *divmod(abs(time_ns), 10**9))
 
 
@@ -109,13 +111,15 @@ def _sparse_map(extents: Sequence[tuple[int, int]], size_bytes: int) -> bytes:
     return _pad(b"%d\n" % (len(extents) + 1) + b"".join(lines))
 
 
-def _header(entry: Entry, type_flag: bytes, name: bytes, link: bytes, size_bytes: int) -> bytes:
+def _encode_header(
+    entry: Entry, type_flag: bytes, name: bytes, link: bytes, size_bytes: int
+) -> bytes:
     before = b"".join(
         (
             name[:_NAME_BYTES].ljust(_NAME_BYTES, b"\0"),
-            *(_number(value, 8) for value in (entry.mode, entry.uid, entry.gid)),
-            _number(size_bytes, 12),
-            _number(max(entry.mtime_ns // 10**9, 0), 12),
+            *(_encode_number(value, 8) for value in (entry.mode, entry.uid, entry.gid)),
+            _encode_number(size_bytes, 12),
+            _encode_number(max(entry.mtime_ns // 10**9, 0), 12),
         )
     )
     after = b"".join(
@@ -124,13 +128,13 @@ def _header(entry: Entry, type_flag: bytes, name: bytes, link: bytes, size_bytes
             link[:_NAME_BYTES].ljust(_NAME_BYTES, b"\0"),
             b"ustar\x0000",
             bytes(64),  # no names of owner and group: they mean something else on each node
-            *(_number(value, 8) for value in entry.device),
+            *(_encode_number(value, 8) for value in entry.device),
         )
     )
     return _pad(before + b"%06o\0 " % sum(before + b" " * 8 + after) + after)
 
 
-def _number(value: int, width: int) -> bytes:
+def _encode_number(value: int, width: int) -> bytes:
     """Return a header's number: octal if it fits, otherwise binary with the top bit set."""
     if value < 8 ** (width - 1):
         return b"%0*o\0" % (width - 1, value)

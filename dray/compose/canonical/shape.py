@@ -47,12 +47,12 @@ def shape(tree: Map, problems: Problems, *, keep_templates: bool = False) -> Map
         problems: Collects values that cannot get their final type.
         keep_templates: Leave values with a variable in them as they are.
     """
-    result = _record(tree, COMPOSE, (), _Context(problems, keep_templates))
+    result = _convert_record(tree, COMPOSE, (), _Context(problems, keep_templates))
     result.setdefault("services", Map(None))
     return result
 
 
-def _shape(value: Any, kind: Kind, path: Keys, mark: Mark | None, context: _Context) -> Any:
+def _convert_value(value: Any, kind: Kind, path: Keys, mark: Mark | None, context: _Context) -> Any:
     """Return a value in canonical form, or `_OMIT`."""
     converter = _CONVERTERS.get(kind.form)
     if converter is not None:
@@ -70,10 +70,10 @@ def _shape(value: Any, kind: Kind, path: Keys, mark: Mark | None, context: _Cont
         return _OMIT
     elif isinstance(value, Map):
         if kind.fields is not None:
-            return _record(value, kind, path, context)
-        shaped = _map(value, kind, path, context)
+            return _convert_record(value, kind, path, context)
+        shaped = _convert_map(value, kind, path, context)
     elif isinstance(value, Seq):
-        shaped = _list(value, kind, path, context)
+        shaped = _convert_list(value, kind, path, context)
     else:
         shaped = value
     if not kind.keep and (shaped is _OMIT or not shaped or (kind.form, shaped) == ("bytes", "0")):
@@ -81,7 +81,7 @@ def _shape(value: Any, kind: Kind, path: Keys, mark: Mark | None, context: _Cont
     return shaped
 
 
-def _record(value: Map, kind: Kind, path: Keys, context: _Context) -> Map:
+def _convert_record(value: Map, kind: Kind, path: Keys, context: _Context) -> Map:
     assert kind.fields is not None
     result = Map(value.mark)
     for key in sorted(value):
@@ -90,7 +90,7 @@ def _record(value: Map, kind: Kind, path: Keys, context: _Context) -> Map:
             if key.startswith("x-"):
                 result.take(key, value)
             continue
-        shaped = _shape(value[key], field, (*path, key), value.mark_of(key), context)
+        shaped = _convert_value(value[key], field, (*path, key), value.mark_of(key), context)
         if shaped is not _OMIT:
             name = key.capitalize() if kind.form == "capitals" else key
             result.put(name, shaped, value.marks.get(key), value.key_marks.get(key))
@@ -98,27 +98,27 @@ def _record(value: Map, kind: Kind, path: Keys, context: _Context) -> Map:
         if key not in result:
             inner = kind.fields[key]
             is_null = "null" in inner.scalars
-            result[key] = None if is_null else _record(Map(None), inner, (), context)
+            result[key] = None if is_null else _convert_record(Map(None), inner, (), context)
     return result
 
 
-def _map(value: Map, kind: Kind, path: Keys, context: _Context) -> Map:
+def _convert_map(value: Map, kind: Kind, path: Keys, context: _Context) -> Map:
     assert kind.values is not None
     result = Map(value.mark)
     for key in sorted(value):
         inner = value[key]
-        shaped = _shape(inner, kind.values, (*path, key), value.mark_of(key), context)
+        shaped = _convert_value(inner, kind.values, (*path, key), value.mark_of(key), context)
         if shaped is _OMIT:
             shaped = None
         result.put(key, shaped, value.marks.get(key), value.key_marks.get(key))
     return result
 
 
-def _list(value: Seq, kind: Kind, path: Keys, context: _Context) -> Seq:
+def _convert_list(value: Seq, kind: Kind, path: Keys, context: _Context) -> Seq:
     assert kind.items is not None
     result = Seq(value.mark)
     for index, inner in enumerate(value):
-        shaped = _shape(inner, kind.items, (*path, index), value.mark_of(index), context)
+        shaped = _convert_value(inner, kind.items, (*path, index), value.mark_of(index), context)
         result.add("" if shaped is _OMIT else shaped, value.marks[index])
     return result
 
@@ -126,11 +126,11 @@ def _list(value: Seq, kind: Kind, path: Keys, context: _Context) -> Seq:
 # ---- scalars -------------------------------------------------------------------------------------
 
 
-def _text(value: Any) -> str:
+def _to_string(value: Any) -> str:
     return scalar_text(value)
 
 
-def _flag(value: Any) -> bool:
+def _to_bool(value: Any) -> bool:
     if isinstance(value, bool):
         return value
     flag = boolean_of(value) if isinstance(value, str) else None
@@ -139,11 +139,11 @@ def _flag(value: Any) -> bool:
     return flag
 
 
-def _opt_out(value: Any) -> Any:
-    return False if not _flag(value) else _OMIT
+def _false_or_omit(value: Any) -> Any:
+    return False if not _to_bool(value) else _OMIT
 
 
-def _integer(value: Any) -> int:
+def _to_integer(value: Any) -> int:
     number = integer_of(value) if isinstance(value, str) else value
     if isinstance(number, float) and number.is_integer():
         number = int(number)
@@ -154,8 +154,8 @@ def _integer(value: Any) -> int:
     return number
 
 
-def _count(value: Any) -> int:
-    number = _integer(value)
+def _to_count(value: Any) -> int:
+    number = _to_integer(value)
     if number < 0:
         raise _BadValue(f"must be 0 or more, not {number}")
     return number
@@ -164,10 +164,10 @@ def _count(value: Any) -> int:
 def _device_count(value: Any) -> int:
     if isinstance(value, str) and value.lower() == "all":
         return -1
-    return _integer(value)
+    return _to_integer(value)
 
 
-def _float(value: Any) -> float | int:
+def _to_float(value: Any) -> float | int:
     number = float_of(value) if isinstance(value, str) else value
     if isinstance(number, bool) or not isinstance(number, int | float):
         raise _BadValue(f"{scalar_text(value)!r} is not a number")
@@ -187,7 +187,7 @@ def _shortest_float32(number: float) -> float | int:
     return number
 
 
-def _bytes(value: Any) -> str:
+def _to_size(value: Any) -> str:
     if isinstance(value, str) and value[:1] == "-" and value[1:].isdecimal():
         value = int(value)
     if isinstance(value, float) and value.is_integer():
@@ -197,7 +197,7 @@ def _bytes(value: Any) -> str:
     return str(parse_bytes(value if isinstance(value, int) else scalar_text(value)))
 
 
-def _duration(value: Any) -> Any:
+def _to_duration(value: Any) -> Any:
     return duration_text(round(parse_duration(scalar_text(value)) * 1_000_000_000))
 
 
@@ -223,23 +223,23 @@ def _decimal(whole: int, rest: int, one: int) -> str:
     return f"{whole}.{rest:0{digits}}".rstrip("0").rstrip(".") if rest else str(whole)
 
 
-def _mode(value: Any) -> str:
+def _to_file_mode(value: Any) -> str:
     if isinstance(value, str):
         try:
             number = int(value, 8)
         except ValueError:
             raise _BadValue(f"{value!r} is not a mode in octal digits") from None
     else:
-        number = _integer(value)
+        number = _to_integer(value)
     return f"0{number:o}"
 
 
-def _ulimit(value: Any) -> Any:
+def _to_ulimit(value: Any) -> Any:
     if not isinstance(value, Map):
-        return _integer(value) or Map(None)
+        return _to_integer(value) or Map(None)
     result = Map(value.mark)
     for key in ("hard", "soft"):
-        if key in value and (number := _integer(value[key])):
+        if key in value and (number := _to_integer(value[key])):
             result.put(key, number, value.marks.get(key), value.key_marks.get(key))
     return result
 
@@ -255,7 +255,7 @@ def _string_list(value: Any) -> Seq:
     return result
 
 
-def _command(value: Any) -> Any:
+def _to_command(value: Any) -> Any:
     if value is None or isinstance(value, Seq):
         return value
     result = Seq(None)
@@ -276,7 +276,7 @@ def _healthcheck_test(value: Any) -> Seq:
     return result
 
 
-def _pairs_of(value: Any, unset: str | None, *, strict: bool = False) -> Map:
+def _to_mapping(value: Any, unset: str | None, *, strict: bool = False) -> Map:
     """Return `KEY=value` items or a mapping as a mapping of strings."""
     result = Map(getattr(value, "mark", None))
     if isinstance(value, Map):
@@ -294,15 +294,15 @@ def _pairs_of(value: Any, unset: str | None, *, strict: bool = False) -> Map:
     return result
 
 
-def _variables(value: Any) -> Map:
-    return _pairs_of(value, None, strict=True)
+def _to_variables(value: Any) -> Map:
+    return _to_mapping(value, None, strict=True)
 
 
-def _pairs(value: Any) -> Map:
-    return _pairs_of(value, "")
+def _to_string_map(value: Any) -> Map:
+    return _to_mapping(value, "")
 
 
-def _lists(value: Map) -> Map:
+def _to_list_map(value: Map) -> Map:
     result = Map(value.mark)
     for key in sorted(value):
         inner = value[key]
@@ -313,7 +313,7 @@ def _lists(value: Map) -> Map:
     return result
 
 
-def _hosts(value: Any) -> Seq:
+def _to_extra_hosts(value: Any) -> Seq:
     """Return `HOST=ADDRESS` strings, sorted."""
     hosts: list[tuple[str, str, Mark | None]] = []
     if isinstance(value, Map):
@@ -336,9 +336,9 @@ def _hosts(value: Any) -> Seq:
     return result
 
 
-def _ssh(value: Any) -> Seq:
+def _to_ssh_keys(value: Any) -> Seq:
     result = Seq(getattr(value, "mark", None))
-    for key, path in _pairs_of(value, "").items():
+    for key, path in _to_mapping(value, "").items():
         if not path and key != "default":
             raise _BadValue(f"{key!r} has no key file: write {key}=PATH")
         result.add(f"{key}={path}" if path else key, None)
@@ -347,27 +347,27 @@ def _ssh(value: Any) -> Seq:
 
 _NULLABLE: Final = frozenset({"command"})
 _CONVERTERS: Final[Mapping[str, _Converter]] = {
-    "bytes": _bytes,
-    "command": _command,
-    "count": _count,
+    "bytes": _to_size,
+    "command": _to_command,
+    "count": _to_count,
     "device count": _device_count,
-    "duration": _duration,
-    "flag": _flag,
-    "float": _float,
-    "hosts": _hosts,
-    "integer": _integer,
-    "labels": _pairs,
-    "lists": _lists,
-    "mode": _mode,
-    "opt out": _opt_out,
-    "options": _pairs,
-    "pairs": _pairs,
-    "ssh": _ssh,
+    "duration": _to_duration,
+    "flag": _to_bool,
+    "float": _to_float,
+    "hosts": _to_extra_hosts,
+    "integer": _to_integer,
+    "labels": _to_string_map,
+    "lists": _to_list_map,
+    "mode": _to_file_mode,
+    "opt out": _false_or_omit,
+    "options": _to_string_map,
+    "pairs": _to_string_map,
+    "ssh": _to_ssh_keys,
     "test": _healthcheck_test,
-    "text": _text,
+    "text": _to_string,
     "texts": _string_list,
-    "ulimit": _ulimit,
-    "variables": _variables,
+    "ulimit": _to_ulimit,
+    "variables": _to_variables,
 }
 
 

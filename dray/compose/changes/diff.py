@@ -182,7 +182,7 @@ def diff_projects(before: ProjectSpec | None, after: ProjectSpec) -> ProjectDiff
         elif new is None:
             services.append(ServiceDiff(name, Effect.REMOVED))
         else:
-            diff = _service_diff(old, new, _used_changes(by_entry, new))
+            diff = _service_diff(old, new, _replacing_resource_changes(by_entry, new))
             services += [diff] if diff is not None else []
     changes = _project_changes(before, after) if before is not None else []
     changes += [change for listed in by_entry.values() for _, change in listed]
@@ -196,13 +196,13 @@ def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> Ser
         (updating if new.has_pin_of(old) else replacing).append(change)
     if old.image_pin != new.image_pin:
         old = dataclasses.replace(old, image_pin=new.image_pin)
-    for field, change in _changes(old, new, ""):
+    for field, change in _diff_values(old, new, ""):
         shown = dataclasses.replace(change, path=f"{prefix}.{change.path}".rstrip("."))
-        (replacing if _replaces(f"services.{field}") else updating).append(shown)
+        (replacing if _replaces_tasks(f"services.{field}") else updating).append(shown)
     if replacing:
-        return ServiceDiff(new.name, Effect.REPLACED, _unique([*replacing, *updating]))
+        return ServiceDiff(new.name, Effect.REPLACED, _deduplicate([*replacing, *updating]))
     if updating:
-        return ServiceDiff(new.name, Effect.UPDATED, _unique(updating))
+        return ServiceDiff(new.name, Effect.UPDATED, _deduplicate(updating))
     return None
 
 
@@ -214,12 +214,12 @@ def _pin_change(old: ServiceSpec, new: ServiceSpec) -> Change | None:
     return Change(f"services.{new.name}.image.digest", short_digests(before), short_digests(after))
 
 
-def _replaces(field: str) -> bool:
+def _replaces_tasks(field: str) -> bool:
     """Return whether a change of a field replaces the tasks that it affects."""
     return row_of(field).consequence in (Consequence.NEW_TASK, Consequence.REFUSED)
 
 
-def _unique(changes: list[Change]) -> tuple[Change, ...]:
+def _deduplicate(changes: list[Change]) -> tuple[Change, ...]:
     """Return changes by path, each path once: two fields can stand for one key."""
     by_path: dict[str, Change] = {}
     for change in changes:
@@ -227,7 +227,7 @@ def _unique(changes: list[Change]) -> tuple[Change, ...]:
     return tuple(by_path.values())
 
 
-def _used_changes(
+def _replacing_resource_changes(
     by_entry: dict[str, list[tuple[str, Change]]], service: ServiceSpec
 ) -> list[Change]:
     """Return changes of what a service's containers use that replace them."""
@@ -240,7 +240,10 @@ def _used_changes(
         *(f"volumes.{name}" for name in sorted(volumes)),
     ]
     return [
-        change for entry in used for field, change in by_entry.get(entry, ()) if _replaces(field)
+        change
+        for entry in used
+        for field, change in by_entry.get(entry, ())
+        if _replaces_tasks(field)
     ]
 
 
@@ -286,7 +289,7 @@ def _entry_changes(
         elif key not in old:
             yield key, "key", Change(path, "", "there")
         else:
-            for field, change in _changes(old[key], new[key], "", str):
+            for field, change in _diff_values(old[key], new[key], "", str):
                 located = dataclasses.replace(change, path=f"{path}.{change.path}")
                 yield key, field, _hide_content(located) if change.path == "content" else located
 
@@ -306,7 +309,7 @@ def in_words(field: str) -> str:
     return field
 
 
-def _changes(
+def _diff_values(
     old: Any, new: Any, field: str, words: Callable[[str], str] = in_words
 ) -> Iterator[tuple[str, Change]]:
     """Yield the model field and the change of every value that differs below two values.
@@ -322,17 +325,20 @@ def _changes(
     if dataclasses.is_dataclass(old) and type(old) is type(new):
         for model_field in dataclasses.fields(old):
             below = f"{field}.{model_field.name}".lstrip(".")
-            yield from _changes(
+            yield from _diff_values(
                 getattr(old, model_field.name), getattr(new, model_field.name), below, words
             )
         return
     path = words(field)
     pairs_old, pairs_new = _index_by_name(old), _index_by_name(new)
     if pairs_old is None or pairs_new is None:
-        yield field, _change(path, _format_field(field, old), _format_field(field, new))
+        yield field, _truncated_change(path, _format_field(field, old), _format_field(field, new))
         return
     if pairs_old == pairs_new:
-        yield field, _change(path, " ".join(pairs_old), f"{' '.join(pairs_new)} (another order)")
+        yield (
+            field,
+            _truncated_change(path, " ".join(pairs_old), f"{' '.join(pairs_new)} (another order)"),
+        )
     for key in sorted({*pairs_old, *pairs_new}):
         items = pairs_old.get(key), pairs_new.get(key)
         for inner, change in _item_changes(*items, f"{path}.{key}"):
@@ -345,9 +351,9 @@ def _item_changes(old: Any, new: Any, path: str) -> Iterator[tuple[str, Change]]
         return
     is_pair = isinstance(old, EnvVar) and isinstance(new, EnvVar)
     if is_pair or not dataclasses.is_dataclass(old) or type(old) is not type(new):
-        yield "", _change(path, _format_value(old), _format_value(new))
+        yield "", _truncated_change(path, _format_value(old), _format_value(new))
         return
-    for name, change in _changes(old, new, ""):
+    for name, change in _diff_values(old, new, ""):
         word = _ITEM_COMPOSE_KEYS.get(name, change.path)
         yield name, dataclasses.replace(change, path=f"{path}.{word}")
 
@@ -419,7 +425,7 @@ def _port_text(port: PublishedPort) -> str:
     return ":".join(step for step in steps if step) + protocol + mode
 
 
-def _change(path: str, before: str, after: str) -> Change:
+def _truncated_change(path: str, before: str, after: str) -> Change:
     """Return a change whose values are truncated around their first difference."""
     pairs = zip(before, after, strict=False)
     same = sum(1 for _ in itertools.takewhile(lambda pair: pair[0] == pair[1], pairs))

@@ -23,7 +23,7 @@ def absolute(path: str, folder: str, home: str) -> str:
     return posixpath.normpath(posixpath.join(folder, path))
 
 
-def _mount_path(path: str, directory: str, home: str) -> str:
+def _resolve_mount_path(path: str, directory: str, home: str) -> str:
     return path if is_windows_path(path) else absolute(path, directory, home) or directory
 
 
@@ -41,13 +41,13 @@ def resolve_paths(session: Session, tree: Map, folder: str) -> None:
     for section in ("configs", "secrets"):
         for _, resource in _entries(tree, section):
             if isinstance(resource.get("file"), str):
-                resource["file"] = _mount_path(resource["file"], folder, home)
+                resource["file"] = _resolve_mount_path(resource["file"], folder, home)
     for _, volume in _entries(tree, "volumes"):
         options = volume.get("driver_opts")
         if volume.get("driver") != "local" or not isinstance(options, Map):
             continue
         if options.get("o") == "bind" and isinstance(options.get("device"), str):
-            options["device"] = _mount_path(options["device"], folder, home)
+            options["device"] = _resolve_mount_path(options["device"], folder, home)
 
 
 def _entries(tree: Any, section: str) -> list[tuple[str, Map]]:
@@ -83,7 +83,7 @@ def resolve_service_paths(session: Session, service: Map, name: str, folder: str
             continue
         source = volume.get("source")
         if isinstance(source, str):
-            volume["source"] = _mount_path(source, folder, home)
+            volume["source"] = _resolve_mount_path(source, folder, home)
             if volume["source"] != source or session.is_below_user_directory(source):
                 session.local_sources.add(volume["source"])
         elif source is None:
@@ -96,20 +96,20 @@ def resolve_service_paths(session: Session, service: Map, name: str, folder: str
 
 def _resolve_build(build: Map, directory: str, home: str) -> None:
     if isinstance(build.get("context"), str):
-        build["context"] = _context(build["context"], directory, home)
+        build["context"] = _resolve_context(build["context"], directory, home)
     contexts = build.get("additional_contexts")
     if isinstance(contexts, Map):
         for name, context in contexts.items():
             if isinstance(context, str):
-                contexts[name] = _context(context, directory, home)
+                contexts[name] = _resolve_context(context, directory, home)
     ssh = build.get("ssh")
     if isinstance(ssh, Map):
         for name, path in ssh.items():
             if isinstance(path, str):
-                ssh[name] = _mount_path(path, directory, home)
+                ssh[name] = _resolve_mount_path(path, directory, home)
 
 
-def _context(context: str, directory: str, home: str) -> str:
+def _resolve_context(context: str, directory: str, home: str) -> str:
     if "://" in context or context.startswith(_REMOTE):
         return context
     return absolute(context, directory, home)

@@ -56,13 +56,13 @@ def resolve(text: str) -> str | int | float | bool | None:
         return text
     digits = text.replace("_", "") if text[0] != "." else text
     if _INTEGER.fullmatch(digits):
-        return _integer(digits)
+        return _parse_integer(digits)
     if _FLOAT.fullmatch(digits):
         return float(digits)
     return text
 
 
-def _integer(digits: str) -> int | float:
+def _parse_integer(digits: str) -> int | float:
     sign = -1 if digits[0] == "-" else 1
     body = digits.lstrip("+-")
     prefix = body[:2].lower()
@@ -119,17 +119,17 @@ def float_text(value: float) -> str:
     digits, _, exponent_text = repr(value).partition("e")
     exponent = _exponent_of(digits, exponent_text, value)
     if value != 0 and not -4 <= exponent < _PLAIN_EXPONENT_MAX:
-        mantissa = _significant(digits)
+        mantissa = _significant_digits(digits)
         sign = "-" if value < 0 else ""
         body = mantissa[0] + (f".{mantissa[1:]}" if len(mantissa) > 1 else "")
         return f"{sign}{body}e{'-' if exponent < 0 else '+'}{abs(exponent):02}"
     if not exponent_text:
         return digits.removesuffix(".0")
-    decimals = max(len(_significant(digits)) - 1 - exponent, 0)
+    decimals = max(len(_significant_digits(digits)) - 1 - exponent, 0)
     return f"{value:.{decimals}f}"
 
 
-def _significant(digits: str) -> str:
+def _significant_digits(digits: str) -> str:
     return digits.lstrip("-").replace(".", "").strip("0") or "0"
 
 

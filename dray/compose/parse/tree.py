@@ -259,7 +259,7 @@ class Unread(Refused):
 
 def in_order(found: Iterable[Problem], *, is_full: bool = False) -> tuple[Problem, ...]:
     """Return problems by position, `PROBLEMS_MAX` at most, and a last one if there may be more."""
-    problems = sorted(found, key=_order)
+    problems = sorted(found, key=_sort_key)
     if is_full or len(problems) > PROBLEMS_MAX:
         hint = "correct these first"
         more = Problem(None, "", "there may be more problems than these", hint)
@@ -300,7 +300,7 @@ def _parent_of(tree: Any, path: Keys) -> Any:
     return tree
 
 
-def _order(problem: Problem) -> tuple[bool, str, int, int, str]:
+def _sort_key(problem: Problem) -> tuple[bool, str, int, int, str]:
     place = problem.position
     if place is None:
         return (False, "", 0, 0, problem.path)

@@ -107,7 +107,7 @@ def mode(
         place.fault(
             f"a service with x-dray.schedule is a job, not {text}", "write mode: replicated-job"
         )
-    replicas = _replicas(service)
+    replicas = _parse_replicas(service)
     if kind in GLOBAL_KINDS:
         if replicas is not None:
             _replicas_place(service).fault(
@@ -125,7 +125,7 @@ def _replicas_place(service: Place) -> Place:
     return newer if newer.is_given else service.at("scale")
 
 
-def _replicas(service: Place) -> int | None:
+def _parse_replicas(service: Place) -> int | None:
     service.at("scale").maybe_whole()
     place = _replicas_place(service)
     replicas = place.maybe_whole()
@@ -149,8 +149,8 @@ def endpoint_mode(place: Place) -> EndpointMode:
 def placement(service: Place) -> Placement:
     """Return a service's placement constraints and preferences."""
     place = service.at("deploy", "placement")
-    constraints = [_constraint(item) for item in place.at("constraints").items()]
-    spread = [_spread(item.at("spread")) for item in place.at("preferences").items()]
+    constraints = [_parse_constraint(item) for item in place.at("constraints").items()]
+    spread = [_parse_spread(item.at("spread")) for item in place.at("preferences").items()]
     per_node = place.at("max_replicas_per_node")
     replicas_max = per_node.whole()
     if replicas_max < 0:
@@ -162,14 +162,14 @@ def placement(service: Place) -> Placement:
     )
 
 
-def _constraint(place: Place) -> PlacementConstraint | None:
+def _parse_constraint(place: Place) -> PlacementConstraint | None:
     text = place.text()
     match = _CONSTRAINT.fullmatch(text.strip())
     if match is None:
         place.fault(f"{text!r} is not a constraint", "write it as node.labels.disk == ssd")
         return None
     key, sign, value = match.groups()
-    name = _attribute(place, key)
+    name = _parse_attribute(place, key)
     if not name:
         return None
     if not value:
@@ -182,7 +182,7 @@ def _constraint(place: Place) -> PlacementConstraint | None:
     return PlacementConstraint(name, operator, value)
 
 
-def _attribute(place: Place, key: str) -> str:
+def _parse_attribute(place: Place, key: str) -> str:
     """Return the attribute that a key names; empty after noting that there is none."""
     name = attribute_name(key)
     if not name:
@@ -200,8 +200,8 @@ def _attribute_hint(key: str) -> str:
     return f"available are {NODE_LABELS}…, {ENGINE_LABELS}…, {', '.join(NODE_ATTRIBUTES)}…"
 
 
-def _spread(place: Place) -> str:
-    return _attribute(place, place.text())
+def _parse_spread(place: Place) -> str:
+    return _parse_attribute(place, place.text())
 
 
 # ---- restart and update --------------------------------------------------------------------------
@@ -235,9 +235,9 @@ def restart(
         policy = older or RestartPolicy(default)
     else:
         policy = RestartPolicy(
-            condition=_condition(place.at("condition"), default),
+            condition=_parse_condition(place.at("condition"), default),
             delay_s=place.at("delay").duration(5.0),
-            attempts_max=_attempts(place.at("max_attempts")),
+            attempts_max=_parse_max_attempts(place.at("max_attempts")),
             window_s=place.at("window").duration(),
         )
     endless = (RestartCondition.ANY, RestartCondition.UNLESS_STOPPED)
@@ -249,7 +249,7 @@ def restart(
     return policy
 
 
-def _condition(place: Place, default: RestartCondition) -> RestartCondition:
+def _parse_condition(place: Place, default: RestartCondition) -> RestartCondition:
     text = place.text()
     if not text:
         return default
@@ -258,7 +258,7 @@ def _condition(place: Place, default: RestartCondition) -> RestartCondition:
     return _CONDITIONS.get(text, default)
 
 
-def _attempts(place: Place) -> int | None:
+def _parse_max_attempts(place: Place) -> int | None:
     attempts = place.maybe_whole()
     if attempts is not None and attempts < 0:
         place.fault(f"{attempts} is not a number of attempts")

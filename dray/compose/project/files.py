@@ -75,7 +75,7 @@ def _content(what: str, place: Place) -> bytes:
         return b""
     content = place.sheet.view.contents.get(place.path)
     if content is None:
-        content = _inline(place.at("content"))
+        content = _inline_content(place.at("content"))
     if content is None:
         place.at(*sources[:1]).fault(*_describe_missing(place, sources))
         return b""
@@ -85,7 +85,7 @@ def _content(what: str, place: Place) -> bytes:
     return content
 
 
-def _inline(place: Place) -> bytes | None:
+def _inline_content(place: Place) -> bytes | None:
     return place.text().encode() if place.is_given else None
 
 

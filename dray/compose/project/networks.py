@@ -34,10 +34,12 @@ _PROTOCOLS: Final = {
 
 def attachments(service: Place) -> tuple[NetworkAttachment, ...]:
     """Return the networks of a service, sorted by name."""
-    return tuple(_attachment(name, place) for name, place in service.at("networks").entries())
+    return tuple(
+        _convert_attachment(name, place) for name, place in service.at("networks").entries()
+    )
 
 
-def _attachment(name: str, place: Place) -> NetworkAttachment:
+def _convert_attachment(name: str, place: Place) -> NetworkAttachment:
     if not place.value:  # most attachments say no more than the name
         return NetworkAttachment(name)
     return NetworkAttachment(
@@ -90,11 +92,11 @@ def ports(service: Place) -> tuple[PublishedPort, ...]:
     if service.at("ports").value and (why := _UNPUBLISHED.get(service.at("network_mode").text())):
         service.at("ports").ignore(why)
         return ()
-    parsed = [_port(item) for item in service.at("ports").items()]
+    parsed = [_convert_port(item) for item in service.at("ports").items()]
     return tuple(port for port in parsed if port is not None)
 
 
-def _port(place: Place) -> PublishedPort | None:
+def _convert_port(place: Place) -> PublishedPort | None:
     mode = _MODES.get(place.at("mode").text())
     if mode is None:
         text = place.at("mode").text()
@@ -107,7 +109,7 @@ def _port(place: Place) -> PublishedPort | None:
     if not 1 <= target <= PORT_MAX:
         place.at("target").fault(f"{target} is not a port", f"a port is 1 to {PORT_MAX}")
         return None
-    published, published_end = _published(place.at("published"))
+    published, published_end = _parse_published_range(place.at("published"))
     return PublishedPort(
         target=target,
         published=published,
@@ -120,7 +122,7 @@ def _port(place: Place) -> PublishedPort | None:
     )
 
 
-def _published(place: Place) -> tuple[int, int]:
+def _parse_published_range(place: Place) -> tuple[int, int]:
     """Parse `8080` or `8000-8010` into first and last port; 0 where absent."""
     raw = place.text()
     if not raw:
@@ -152,7 +154,7 @@ def network(key: str, place: Place, project: str) -> NetworkSpec:
         driver=place.at("driver").text(),
         driver_opts=place.at("driver_opts").pairs(),
         ipam_driver=ipam.at("driver").text(),
-        ipam_pools=tuple(_pool(item) for item in ipam.at("config").items()),
+        ipam_pools=tuple(_convert_ipam_pool(item) for item in ipam.at("config").items()),
         enable_ipv4=place.at("enable_ipv4").maybe_flag(),
         enable_ipv6=place.at("enable_ipv6").maybe_flag(),
         labels=place.at("labels").pairs(),
@@ -168,7 +170,7 @@ def is_external(place: Place) -> bool:
     return external.flag()
 
 
-def _pool(place: Place) -> IpamPool:
+def _convert_ipam_pool(place: Place) -> IpamPool:
     return IpamPool(
         subnet=place.at("subnet").text(),
         ip_range=place.at("ip_range").text(),

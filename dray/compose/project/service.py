@@ -103,20 +103,20 @@ def service_spec(
     )
     return ServiceSpec(
         name=name,
-        task=_task(place, project, policy),
+        task=_convert_task(place, project, policy),
         mode=service_mode,
         placement=placement(place),
         update=update(place.at("deploy", "update_config")),
         rollback=update(place.at("deploy", "rollback_config"), is_rollback=True),
         endpoint_mode=endpoint_mode(place.at("deploy", "endpoint_mode")),
         ports=(*ports(place), *ingress.host_ports(place)),
-        depends_on=tuple(_dependency(*entry) for entry in place.at("depends_on").entries()),
+        depends_on=tuple(_convert_dependency(*entry) for entry in place.at("depends_on").entries()),
         labels=place.at("deploy", "labels").pairs(),
         dray=replace(extensions, ingress=ingress.routes(place)),
     )
 
 
-def _task(place: Place, project: str, policy: RestartPolicy) -> TaskTemplate:
+def _convert_task(place: Place, project: str, policy: RestartPolicy) -> TaskTemplate:
     stack, target = network_mode(place)
     for key in ("labels", "annotations"):
         for label, value in place.at(key).entries():
@@ -160,7 +160,7 @@ def _with_mac_address(
     )
 
 
-def _dependency(name: str, place: Place) -> Dependency:
+def _convert_dependency(name: str, place: Place) -> Dependency:
     text = place.at("condition").text()
     condition = _CONDITIONS.get(text)
     if condition is None:

@@ -64,11 +64,11 @@ def type_name(value: object) -> str:
 
 def did_you_mean(word: str, known: Iterable[str]) -> str:
     """Return a hint that names the known word that is most like `word`, or nothing."""
-    meant = _nearest(word, known)
+    meant = _closest_match(word, known)
     return f"did you mean {meant!r}?" if meant else ""
 
 
-def _nearest(word: str, known: Iterable[str]) -> str:
+def _closest_match(word: str, known: Iterable[str]) -> str:
     """Return the known word that is most like `word`, or nothing."""
     wanted = word.lower().replace("-", "_").replace(" ", "_")[:64]
     alike = (
@@ -160,7 +160,7 @@ def _check_record(value: Map, kind: Kind, path: Keys, problems: Problems) -> Non
 def _report_unknown_key(
     value: Map, key: str, fields: Mapping[str, Kind], path: Keys, problems: Problems
 ) -> None:
-    meant = _nearest(key, fields)
+    meant = _closest_match(key, fields)
     hint = f"did you mean {meant!r}?" if meant else _misplaced_key_hint(key, path)
     if meant:
         if meant not in value:

@@ -109,7 +109,7 @@ class Finding:
     def message(self) -> str:
         """What is wrong with the key, or why it has no effect."""
         if self.missing:
-            return f"is not supported yet: it needs {self._needed}"
+            return f"is not supported yet: it needs {self._missing_executors}"
         if self.is_refused:
             return f"is not supported: {self.row.reason}"
         return f"has no effect: {self.row.reason}"
@@ -118,11 +118,11 @@ class Finding:
     def ignored_message(self) -> str:
         """The warning for a key that --allow-ignored drops."""
         if self.missing:
-            return f"is ignored: it needs {self._needed}"
+            return f"is ignored: it needs {self._missing_executors}"
         return f"is ignored: {self.row.reason}"
 
     @property
-    def _needed(self) -> str:
+    def _missing_executors(self) -> str:
         return " and ".join(f"{executor.name} ({executor.value})" for executor in self.missing)
 
     @property

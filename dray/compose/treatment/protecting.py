@@ -17,7 +17,7 @@ _OFF: Final = ("0", "f", "F", "false", "False", "FALSE")  # as Go reads a boolea
 _BRIDGE: Final = "com.docker.network.bridge."
 
 
-def _refused(
+def _refused_option(
     key: str, values: tuple[str, ...], reason: str, instead: str, neutral: tuple[str, ...] = ()
 ) -> ValueRow:
     row = Row(_PATH, Treatment.REFUSED, (), reason, instead, neutral)
@@ -25,31 +25,31 @@ def _refused(
 
 
 PROTECTING: Final[tuple[ValueRow, ...]] = (
-    _refused(
+    _refused_option(
         "encrypted",
         ("*",),  # any value turns it on, "false" too
         "traffic between nodes is not encrypted",
         "encrypt it in the application or connect the nodes by a VPN, and remove it",
     ),
-    _refused(
+    _refused_option(
         _BRIDGE + "enable_icc",
         _OFF,
         "containers on the same network can reach each other",
         "give each service its own network",
     ),
-    _refused(
+    _refused_option(
         _BRIDGE + "enable_ip_masquerade",
         _OFF,
         "containers can reach whatever their node can reach",
         "write internal: true",
     ),
-    _refused(
+    _refused_option(
         _BRIDGE + "gateway_mode_ipv4",
         ("isolated",),
         "the node is part of every network",
         "write internal: true",
     ),
-    _refused(
+    _refused_option(
         _BRIDGE + "host_binding_ipv4",
         ("*",),
         "ports are published on the address given with each port",

@@ -75,17 +75,17 @@ def change_of(event: pb.Event) -> Change:
 def txn_request(txn: Txn) -> pb.TxnRequest:
     """Return the transaction; if a compare does not hold, it reads every compared key."""
     return pb.TxnRequest(
-        compare=[_compare(compare) for compare in txn.compares],
-        success=[_operation(operation) for operation in txn.operations],
-        failure=[_read(key) for key in _keys(txn.compares)],
+        compare=[_to_compare(compare) for compare in txn.compares],
+        success=[_to_request_op(operation) for operation in txn.operations],
+        failure=[_read_request_op(key) for key in _compared_keys(txn.compares)],
     )
 
 
-def _keys(compares: Iterable[Compare]) -> list[bytes]:
+def _compared_keys(compares: Iterable[Compare]) -> list[bytes]:
     return sorted({compare.key.encode() for compare in compares})
 
 
-def _compare(compare: Compare) -> pb.Compare:
+def _to_compare(compare: Compare) -> pb.Compare:
     message = pb.Compare(key=compare.key.encode(), result=pb.Compare.RESULT_EQUAL)
     match compare.field:
         case CompareField.CREATE_REVISION:
@@ -97,7 +97,7 @@ def _compare(compare: Compare) -> pb.Compare:
     return message
 
 
-def _operation(operation: Operation) -> pb.RequestOp:
+def _to_request_op(operation: Operation) -> pb.RequestOp:
     key = operation.key.encode()
     if isinstance(operation, Put):
         put = pb.PutRequest(key=key, value=operation.value, lease=operation.lease)
@@ -105,7 +105,7 @@ def _operation(operation: Operation) -> pb.RequestOp:
     return pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
 
 
-def _read(key: bytes) -> pb.RequestOp:
+def _read_request_op(key: bytes) -> pb.RequestOp:
     return pb.RequestOp(request_range=pb.RangeRequest(key=key))
 
 

@@ -65,7 +65,7 @@ def container(service: Place, project: str) -> ContainerSpec:
     """Return the container of one service."""
     name = service.name
     return ContainerSpec(
-        image=_image(service, default_image(project, name)),
+        image=_convert_image(service, default_image(project, name)),
         entrypoint=service.at("entrypoint").maybe_texts(),
         command=service.at("command").maybe_texts(),
         environment=_service_environment(service),
@@ -88,12 +88,12 @@ def container(service: Place, project: str) -> ContainerSpec:
         healthcheck=healthcheck(service.at("healthcheck")),
         post_start=hooks(service.at("post_start")),
         pre_stop=hooks(service.at("pre_stop")),
-        logging=_logging(service.at("logging")),
+        logging=_convert_logging(service.at("logging")),
         dns=service.at("dns").texts(),
         dns_search=service.at("dns_search").texts(),
         dns_opt=service.at("dns_opt").texts(),
         extra_hosts=_extra_hosts(service.at("extra_hosts")),
-        security=_security(service),
+        security=_convert_security(service),
         limits=limits(service),
         runtime=service.at("runtime").text(),
         isolation=service.at("isolation").text(),
@@ -110,7 +110,7 @@ def _service_environment(service: Place) -> tuple[EnvVar, ...]:
     return tuple(EnvVar(name, value) for name, value in sorted(values.items()))
 
 
-def _image(service: Place, default: str) -> ImageOptions:
+def _convert_image(service: Place, default: str) -> ImageOptions:
     policy, refresh_after_s = _pull_policy(service.at("pull_policy"))
     after = service.at("pull_refresh_after")
     if after.is_given:
@@ -164,11 +164,11 @@ def _extra_hosts(place: Place) -> tuple[tuple[str, str], ...]:
     return tuple(pairs)
 
 
-def _logging(place: Place) -> Logging:
+def _convert_logging(place: Place) -> Logging:
     return Logging(place.at("driver").text(), place.at("options").pairs())
 
 
-def _security(service: Place) -> Security:
+def _convert_security(service: Place) -> Security:
     if not service.has_any(_SECURITY_KEYS):
         return Security()
     return Security(

@@ -12,7 +12,7 @@ def healthcheck(place: Place) -> Healthcheck | None:
     """Return the health check of a service; None: the image's own."""
     if not place.is_given:
         return None
-    kind, command = _test(place)
+    kind, command = _parse_test(place)
     return Healthcheck(
         kind=kind,
         command=command,
@@ -20,11 +20,11 @@ def healthcheck(place: Place) -> Healthcheck | None:
         timeout_s=place.at("timeout").maybe_duration(),
         start_period_s=place.at("start_period").maybe_duration(),
         start_interval_s=place.at("start_interval").maybe_duration(),
-        retries=_retries(place.at("retries")),
+        retries=_parse_retries(place.at("retries")),
     )
 
 
-def _test(place: Place) -> tuple[HealthcheckKind, tuple[str, ...]]:
+def _parse_test(place: Place) -> tuple[HealthcheckKind, tuple[str, ...]]:
     test = place.at("test")
     words = test.texts()
     if isinstance(test.value, str):
@@ -49,7 +49,7 @@ def _test(place: Place) -> tuple[HealthcheckKind, tuple[str, ...]]:
     return HealthcheckKind.INHERIT, ()
 
 
-def _retries(place: Place) -> int | None:
+def _parse_retries(place: Place) -> int | None:
     retries = place.maybe_whole()
     if retries is not None and retries < 0:
         place.fault(f"{retries} is not a number of retries")
@@ -59,10 +59,10 @@ def _retries(place: Place) -> int | None:
 
 def hooks(place: Place) -> tuple[Hook, ...]:
     """Return the commands of `post_start` or `pre_stop`, in order."""
-    return tuple(_hook(item) for item in place.items())
+    return tuple(_convert_hook(item) for item in place.items())
 
 
-def _hook(place: Place) -> Hook:
+def _convert_hook(place: Place) -> Hook:
     command = place.at("command").texts()
     if not command:
         place.fault("has no command")

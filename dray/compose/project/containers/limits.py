@@ -65,7 +65,7 @@ def limits(service: Place) -> ResourceLimits:
         memory_bytes=(memory if memory is not None else memory_older) or None,
         pids=(pids if pids is not None else pids_older) or None,
         memory_swap_bytes=service.at("memswap_limit").maybe_size(),
-        memory_swappiness=_bounded(service.at("mem_swappiness"), 0, 100),
+        memory_swappiness=_bounded_integer(service.at("mem_swappiness"), 0, 100),
         cpu_shares=service.at("cpu_shares").maybe_whole(),
         cpu_period_us=_microseconds(service.at("cpu_period")),
         cpu_quota_us=_microseconds(service.at("cpu_quota")),
@@ -74,14 +74,14 @@ def limits(service: Place) -> ResourceLimits:
         cpuset=service.at("cpuset").text(),
         shm_size_bytes=service.at("shm_size").maybe_size(),
         oom_kill_disable=service.at("oom_kill_disable").flag(),
-        oom_score_adj=_bounded(service.at("oom_score_adj"), -1000, 1000),
-        blkio=_blkio(service.at("blkio_config")),
-        ulimits=_ulimits(service.at("ulimits")),
+        oom_score_adj=_bounded_integer(service.at("oom_score_adj"), -1000, 1000),
+        blkio=_convert_blkio(service.at("blkio_config")),
+        ulimits=_convert_ulimits(service.at("ulimits")),
         storage_opt=service.at("storage_opt").pairs(),
     )
 
 
-def _bounded(place: Place, low: int, high: int) -> int | None:
+def _bounded_integer(place: Place, low: int, high: int) -> int | None:
     value = place.maybe_whole()
     if value is not None and not low <= value <= high:
         place.fault(f"{value} is outside {low} to {high}")
@@ -100,7 +100,7 @@ def _microseconds(place: Place) -> int | None:
     return None if duration_s is None else int(Decimal(str(duration_s)) * _MICROSECONDS_PER_S)
 
 
-def _ulimits(place: Place) -> tuple[Ulimit, ...]:
+def _convert_ulimits(place: Place) -> tuple[Ulimit, ...]:
     result: list[Ulimit] = []
     for name, entry in place.entries():
         if isinstance(entry.value, dict):
@@ -113,20 +113,20 @@ def _ulimits(place: Place) -> tuple[Ulimit, ...]:
     return tuple(result)
 
 
-def _blkio(place: Place) -> BlkioLimits | None:
+def _convert_blkio(place: Place) -> BlkioLimits | None:
     if not place.is_given:
         return None
     return BlkioLimits(
         weight=place.at("weight").whole(),
-        weight_device=_rates(place.at("weight_device"), "weight"),
-        read_bps=_rates(place.at("device_read_bps"), "rate"),
-        read_iops=_rates(place.at("device_read_iops"), "rate"),
-        write_bps=_rates(place.at("device_write_bps"), "rate"),
-        write_iops=_rates(place.at("device_write_iops"), "rate"),
+        weight_device=_convert_device_rates(place.at("weight_device"), "weight"),
+        read_bps=_convert_device_rates(place.at("device_read_bps"), "rate"),
+        read_iops=_convert_device_rates(place.at("device_read_iops"), "rate"),
+        write_bps=_convert_device_rates(place.at("device_write_bps"), "rate"),
+        write_iops=_convert_device_rates(place.at("device_write_iops"), "rate"),
     )
 
 
-def _rates(place: Place, key: str) -> tuple[BlkioDeviceRate, ...]:
+def _convert_device_rates(place: Place, key: str) -> tuple[BlkioDeviceRate, ...]:
     """Return rates by device; Docker Compose prints these keys with a capital letter."""
     result: list[BlkioDeviceRate] = []
     for item in place.items():
@@ -139,10 +139,10 @@ def _rates(place: Place, key: str) -> tuple[BlkioDeviceRate, ...]:
 
 def devices(place: Place) -> tuple[DeviceMapping, ...]:
     """Return devices of the node inside the container."""
-    return tuple(_device(item) for item in place.items())
+    return tuple(_convert_device(item) for item in place.items())
 
 
-def _device(place: Place) -> DeviceMapping:
+def _convert_device(place: Place) -> DeviceMapping:
     source = place.at("source").text()
     permissions = place.at("permissions").text() or "rwm"
     if set(permissions) - set("rwm"):
@@ -167,8 +167,8 @@ def reservations(service: Place) -> ResourceReservations:
         cpu_millis=reserved.at("cpus").maybe_cpus() or 0,
         memory_bytes=(memory if memory is not None else memory_older) or 0,
         pids=max(pids or service.at("pids_limit").maybe_whole() or 0, 0),
-        gpu=_gpus([request for request in requests if _GPU in request.capabilities]),
-        generic=_generic(reserved.at("generic_resources")),
+        gpu=_gpu_request([request for request in requests if _GPU in request.capabilities]),
+        generic=_generic_resources(reserved.at("generic_resources")),
         devices=tuple(requests),
     )
 
@@ -207,13 +207,13 @@ def _device_count(place: Place, *, has_ids: bool) -> int:
     return count
 
 
-def _gpus(requests: list[DeviceRequest]) -> GpuRequest | None:
+def _gpu_request(requests: list[DeviceRequest]) -> GpuRequest | None:
     """Return how many GPUs placement counts; "all" is one."""
     counts = [len(request.device_ids) or max(request.count, 1) for request in requests]
     return GpuRequest(count=sum(counts)) if counts else None
 
 
-def _generic(place: Place) -> tuple[GenericResource, ...]:
+def _generic_resources(place: Place) -> tuple[GenericResource, ...]:
     result: dict[str, int] = {}
     for item in place.items():
         spec = item.at("discrete_resource_spec")

@@ -30,19 +30,19 @@ def autoscale(place: Place) -> Autoscale | None:
         place.at("cpu_percent").whole(),
         place.at("memory_percent").whole(),
         place.at("connections").whole(),
-        _prometheus(prometheus) if prometheus.is_given else None,
-        _queue(queue) if queue.is_given else None,
+        _prometheus_target(prometheus) if prometheus.is_given else None,
+        _queue_target(queue) if queue.is_given else None,
         place.at("requests").whole(),
     )
 
 
-def _prometheus(place: Place) -> PrometheusTarget:
+def _prometheus_target(place: Place) -> PrometheusTarget:
     return PrometheusTarget(
         place.at("url").text(), place.at("query").text(), place.at("target").ratio()
     )
 
 
-def _queue(place: Place) -> QueueTarget:
+def _queue_target(place: Place) -> QueueTarget:
     return QueueTarget(place.at("command").text(), place.at("target").ratio())
 
 
@@ -54,7 +54,9 @@ def autoscale_by_labels(service: Place, extensions: ServiceExtensions) -> Autosc
     label = labels.at(LABEL)
     if label.text() != "true" or service.at("deploy", "mode").text("replicated") != "replicated":
         return None
-    low, high = (_number(labels.at(f"{LABEL}.{name}")) for name in ("minimum", "maximum"))
+    low, high = (
+        _parse_replica_label(labels.at(f"{LABEL}.{name}")) for name in ("minimum", "maximum")
+    )
     if high is None:
         label.ignore(f"there would be no upper limit; add the label {LABEL}.maximum")
         return None
@@ -62,7 +64,7 @@ def autoscale_by_labels(service: Place, extensions: ServiceExtensions) -> Autosc
     return Autoscale(low, high, _CPU_PERCENT)
 
 
-def _number(label: Place) -> int | None:
+def _parse_replica_label(label: Place) -> int | None:
     text = label.text()
     is_number = text.isascii() and text.isdecimal() and len(text) <= len(str(_REPLICAS_MAX))
     if text and not (is_number and 0 < int(text) <= _REPLICAS_MAX):

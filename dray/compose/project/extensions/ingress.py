@@ -50,14 +50,14 @@ def routes(service: Place) -> tuple[IngressRoute, ...]:
 
     Call it after `service_extensions`, which validates `x-dray`.
     """
-    parsed = [_route(place) for place in route_places(service)]
+    parsed = [_convert_route(place) for place in route_places(service)]
     return tuple(route for route in parsed if route is not None)
 
 
 def host_ports(service: Place) -> tuple[PublishedPort, ...]:
     """Return the ports that `x-ports` publishes on the nodes that run the service."""
     places = [item for item in service.at(UNCLOUD_KEY).items() if _is_on_host(item)]
-    parsed = [_host_port(place) for place in places]
+    parsed = [_parse_host_port(place) for place in places]
     return tuple(port for port in parsed if port is not None)
 
 
@@ -65,10 +65,10 @@ def _is_on_host(place: Place) -> bool:
     return isinstance(place.value, str) and place.value.endswith(_ON_HOST)
 
 
-def _route(place: Place) -> IngressRoute | None:
+def _convert_route(place: Place) -> IngressRoute | None:
     """Return a route as it is written; `route_problem` says whether it is sound."""
     if not isinstance(place.value, dict):
-        return _short_route(place)
+        return _parse_short_route(place)
     return IngressRoute(
         place.at("host").text().lower(),
         place.at("port").whole(),
@@ -87,7 +87,7 @@ def _route(place: Place) -> IngressRoute | None:
     )
 
 
-def _short_route(place: Place) -> IngressRoute | None:
+def _parse_short_route(place: Place) -> IngressRoute | None:
     """Return the route of a string such as `shop.example.com:8000/https`."""
     text = place.text()
     match = _ROUTE.fullmatch(text)
@@ -105,7 +105,7 @@ def _short_route(place: Place) -> IngressRoute | None:
     return None
 
 
-def _host_port(place: Place) -> PublishedPort | None:
+def _parse_host_port(place: Place) -> PublishedPort | None:
     text = place.text()
     match = _PUBLISHED.fullmatch(text.removesuffix(_ON_HOST))
     if (

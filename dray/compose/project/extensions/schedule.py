@@ -75,12 +75,12 @@ def told_timing(place: Place) -> Timing:
     if not place.is_given:
         return Timing()
     if isinstance(place.value, str):
-        schedule, timezone = _schedule(place)
+        schedule, timezone = _parse_schedule(place)
         return Timing(schedule, timezone)
-    schedule, timezone = _schedule(place.at("cron"))
+    schedule, timezone = _parse_schedule(place.at("cron"))
     zone = place.at("timezone")
     if zone.is_given:
-        timezone = _zone(zone, zone.text())
+        timezone = _parse_time_zone(zone, zone.text())
     return Timing(
         schedule,
         timezone,
@@ -93,13 +93,13 @@ def labelled_timing(service: Place) -> Timing:
     """Convert the swarm-cronjob labels in `deploy.labels`."""
     place = service.at("deploy", "labels")
     labels = dict(place.pairs()) if place.is_given else {}
-    if not _flag(place, labels, "enable"):
+    if not _parse_bool_label(place, labels, "enable"):
         return Timing()
     if not labels.get(f"{_LABEL}schedule"):
         place.fault(f"{_LABEL}enable needs {_LABEL}schedule", "add it, as in 0 3 * * *")
         return Timing()
-    schedule, timezone = _schedule(place.at(f"{_LABEL}schedule"))
-    is_skipped = _flag(place, labels, "skip-running")
+    schedule, timezone = _parse_schedule(place.at(f"{_LABEL}schedule"))
+    is_skipped = _parse_bool_label(place, labels, "skip-running")
     count = labels.get(f"{_LABEL}replicas", "1")
     if not (count.isascii() and count.isdecimal() and int(count[:9]) > 0):
         place.at(f"{_LABEL}replicas").fault(f"{count!r} is not a number of replicas", "1 or more")
@@ -108,18 +108,18 @@ def labelled_timing(service: Place) -> Timing:
     return Timing(schedule, timezone, overlap, replicas=int(count))
 
 
-def _flag(place: Place, labels: dict[str, str], name: str) -> bool:
+def _parse_bool_label(place: Place, labels: dict[str, str], name: str) -> bool:
     value = labels.get(f"{_LABEL}{name}", "false")
     if value not in _TRUE | _FALSE:
         place.at(f"{_LABEL}{name}").fault(f"{value!r} is neither true nor false")
     return value in _TRUE
 
 
-def _schedule(place: Place) -> tuple[str, str]:
+def _parse_schedule(place: Place) -> tuple[str, str]:
     """Return the normal form of a schedule, and the time zone in front of it (empty: none)."""
     text, timezone = place.text().strip(), ""
     if (match := _ZONE_IN_FRONT.fullmatch(text)) is not None:
-        timezone, text = _zone(place, match[1]), match[2]
+        timezone, text = _parse_time_zone(place, match[1]), match[2]
     text = _CRON_NAMES.get(text.lower(), text)
     text = text if text.startswith("@") else " ".join(text.replace("?", "*").split())
     problem = schedule_problem(text)
@@ -130,7 +130,7 @@ def _schedule(place: Place) -> tuple[str, str]:
     return text, timezone
 
 
-def _zone(place: Place, name: str) -> str:
+def _parse_time_zone(place: Place, name: str) -> str:
     if name and _ZONE.fullmatch(name) is None:
         place.problem(f"{name!r} is not a time zone", "write it as Europe/Berlin")
     return "" if name == "UTC" else name
@@ -152,14 +152,14 @@ def schedule_problem(text: str) -> str:
             if not _is_cron_part(part, low, high, names):
                 return f"{part!r} is not a {name} ({low} to {high})"
     days, months = fields[-3], fields[-2]
-    first = min(_first_of(part, 1, ()) for part in days.split(","))
+    first = min(_first_value(part, 1, ()) for part in days.split(","))
     is_by_weekday = not fields[-1].startswith("*")  # then either will do
     if not is_by_weekday and not any(first <= _MONTH_DAYS[month - 1] for month in _months(months)):
         return f"{months!r} has no day {first}"
     return ""
 
 
-def _first_of(part: str, low: int, names: tuple[str, ...]) -> int:
+def _first_value(part: str, low: int, names: tuple[str, ...]) -> int:
     """Return the first number of a valid cron part."""
     return _cron_value(part.partition("/")[0].partition("-")[0], low, names) or low
 
@@ -168,7 +168,7 @@ def _months(field: str) -> Iterator[int]:
     """Yield the months of a valid cron field."""
     for part in field.split(","):
         span, _, step = part.partition("/")
-        first, last = _first_of(part, 1, _MONTHS), span.partition("-")[2]
+        first, last = _first_value(part, 1, _MONTHS), span.partition("-")[2]
         is_open = span == "*" or (step and not last)
         end = 12 if is_open else (_cron_value(last, 1, _MONTHS) or first)
         yield from range(first, end + 1, int(step or 1))

@@ -96,10 +96,10 @@ def service_extensions(service: Place) -> ServiceExtensions:
         preempt=place.at("preempt").flag(),
         policy=_POLICIES.get(place.at("policy").text(), PackingPolicy.INHERIT),
         affinities=(
-            *_affinities(place.at("affinity"), is_anti=False),
-            *_affinities(place.at("anti_affinity"), is_anti=True),
+            *_convert_affinities(place.at("affinity"), is_anti=False),
+            *_convert_affinities(place.at("anti_affinity"), is_anti=True),
         ),
-        tolerations=tuple(_toleration(item) for item in place.at("tolerations").items()),
+        tolerations=tuple(_convert_toleration(item) for item in place.at("tolerations").items()),
         volume_loss=VolumeLoss[(place.at("volume_loss").text() or "wait").upper()],
         session_affinity=SessionAffinity[(place.at("session_affinity").text() or "none").upper()],
         schedule=timing.schedule,
@@ -126,7 +126,7 @@ def reservations(service: Place, told: ResourceReservations) -> ResourceReservat
     if not place.is_given or place.path in place.sheet.above_noted:
         return told
     disk, gpu = place.at("disk"), place.at("gpu")
-    result = replace(told, disk_bytes=_size(disk) or 0) if disk.is_given else told
+    result = replace(told, disk_bytes=_parse_size(disk) or 0) if disk.is_given else told
     if not gpu.is_given:
         return result
     known = told.gpu.count if told.gpu is not None else None
@@ -199,7 +199,7 @@ def _check_value(place: Place, word: Word) -> None:
             if not isinstance(value, str) or not value:
                 place.problem(f"must be text, not {value!r}")
         case Kind.SIZE:
-            _size(place)
+            _parse_size(place)
         case Kind.TEXTS:
             _check_strings(place)
         case Kind.WHOLES:
@@ -234,7 +234,7 @@ def _to_number(value: object) -> object:
     return float(value) if "." in value else int(value)
 
 
-def _size(place: Place) -> int | None:
+def _parse_size(place: Place) -> int | None:
     value = place.value
     if isinstance(value, bool) or not isinstance(value, int | str):
         place.problem(f"must be a size, not {value!r}", "write it as 512m, 1.5g or 1024")
@@ -292,12 +292,12 @@ def _check_rules(place: Place, word: Word) -> None:
 # ---- conversion ----------------------------------------------------------------------------------
 
 
-def _affinities(place: Place, *, is_anti: bool) -> list[Affinity]:
-    parsed = [_affinity(item, is_anti=is_anti) for item in place.items()]
+def _convert_affinities(place: Place, *, is_anti: bool) -> list[Affinity]:
+    parsed = [_convert_affinity(item, is_anti=is_anti) for item in place.items()]
     return [affinity for affinity in parsed if affinity is not None]
 
 
-def _affinity(place: Place, *, is_anti: bool) -> Affinity | None:
+def _convert_affinity(place: Place, *, is_anti: bool) -> Affinity | None:
     if isinstance(place.value, str):
         return Affinity(AffinityTarget.SERVICE, place.text(), anti=is_anti)
     named = [word for word in _TARGETS if place.at(word).is_given]
@@ -323,7 +323,7 @@ def _affinity(place: Place, *, is_anti: bool) -> Affinity | None:
     )
 
 
-def _toleration(place: Place) -> Toleration:
+def _convert_toleration(place: Place) -> Toleration:
     if isinstance(place.value, str):
         key, _, value = place.text().partition("=")
         return Toleration(key, value)

@@ -56,11 +56,11 @@ def with_jobs(place: Place, service: ServiceSpec) -> tuple[ServiceSpec, ...]:
         step.at("per_replica").mark()
         before = [replace(dependency, restart=False) for dependency in service.depends_on]
         before += [_completion_dependency(job) for job in jobs]
-        jobs.append(_job(step, service, number, before))
+        jobs.append(_build_job(step, service, number, before))
     if not jobs:
         return (service,)
     waits_for = (*service.depends_on, *map(_completion_dependency, jobs))
-    return (*jobs, replace(service, depends_on=_sorted(waits_for)))
+    return (*jobs, replace(service, depends_on=_sort_dependencies(waits_for)))
 
 
 def _has_writable_mount(service: ServiceSpec) -> bool:
@@ -73,11 +73,13 @@ def _completion_dependency(job: ServiceSpec) -> Dependency:
     return Dependency(job.name, DependencyCondition.COMPLETED)
 
 
-def _sorted(dependencies: tuple[Dependency, ...]) -> tuple[Dependency, ...]:
+def _sort_dependencies(dependencies: tuple[Dependency, ...]) -> tuple[Dependency, ...]:
     return tuple(sorted(dependencies, key=lambda dependency: dependency.service))
 
 
-def _job(step: Place, service: ServiceSpec, number: int, before: list[Dependency]) -> ServiceSpec:
+def _build_job(
+    step: Place, service: ServiceSpec, number: int, before: list[Dependency]
+) -> ServiceSpec:
     """Return the job of one step.
 
     It has none of the service's DNS names and reserves nothing: while a new version waits for it,
@@ -87,7 +89,7 @@ def _job(step: Place, service: ServiceSpec, number: int, before: list[Dependency
     return ServiceSpec(
         name=pre_start_name(service.name, number),
         task=TaskTemplate(
-            _container(step, task.container),
+            _build_container(step, task.container),
             ResourceReservations(),
             RestartPolicy(RestartCondition.ON_FAILURE),
             networks=tuple(NetworkAttachment(network.network) for network in task.networks),
@@ -97,7 +99,7 @@ def _job(step: Place, service: ServiceSpec, number: int, before: list[Dependency
         ),
         mode=ServiceMode(ServiceModeKind.REPLICATED_JOB, 1),
         placement=replace(service.placement, replicas_per_node_max=0),
-        depends_on=_sorted(tuple(before)),
+        depends_on=_sort_dependencies(tuple(before)),
         dray=ServiceExtensions(
             priority=extensions.priority,
             affinities=extensions.affinities,
@@ -107,7 +109,7 @@ def _job(step: Place, service: ServiceSpec, number: int, before: list[Dependency
     )
 
 
-def _container(step: Place, base: ContainerSpec) -> ContainerSpec:
+def _build_container(step: Place, base: ContainerSpec) -> ContainerSpec:
     """Return a container that has the service's files, variables and names, as in Docker Compose.
 
     The user and working directory are inherited only with the same image. Capabilities, limits and

@@ -64,10 +64,10 @@ def rewritten(config: Mapping[str, Any]) -> Rewritten:
     }
     if project.has_bridge or bridges:
         bridge_network = {"name": f"{project.name}_{_BRIDGE}"}
-        networks = {project.bridge: bridge_network, **_mapping(config.get("networks"))}
+        networks = {project.bridge: bridge_network, **_as_mapping(config.get("networks"))}
         result.config["networks"] = networks | dict.fromkeys(bridges, bridge_network)
     if project.joined:
-        result.config["networks"] = project.joined | _mapping(result.config.get("networks"))
+        result.config["networks"] = project.joined | _as_mapping(result.config.get("networks"))
     return result
 
 
@@ -156,7 +156,7 @@ class _Rewriter:
             del service[key]
             return
         service[key] = f"service:{other}"
-        depends = dict(_mapping(service.get("depends_on")))
+        depends = dict(_as_mapping(service.get("depends_on")))
         if other not in depends and not self._depends_on(other, name):
             depends[other] = {"condition": "service_started", "restart": True, "required": True}
             service["depends_on"] = depends
@@ -165,7 +165,9 @@ class _Rewriter:
         """Return whether a service depends on another, directly or indirectly."""
         seen, waiting = {name}, [name]
         while waiting:
-            dependencies = _mapping(_mapping(self._services.get(waiting.pop())).get("depends_on"))
+            dependencies = _as_mapping(
+                _as_mapping(self._services.get(waiting.pop())).get("depends_on")
+            )
             waiting += [dependency for dependency in dependencies if dependency not in seen]
             seen.update(dependencies)
         return other in seen
@@ -228,10 +230,13 @@ class _Rewriter:
             if name in seen:
                 continue
             seen.add(name)
-            service = _mapping(self._services.get(name))
-            volumes, sources = _items(service.get("volumes")), _items(service.get("volumes_from"))
+            service = _as_mapping(self._services.get(name))
+            volumes, sources = (
+                _as_list(service.get("volumes")),
+                _as_list(service.get("volumes_from")),
+            )
             self._inherited += 1 + len(volumes) + len(sources)
-            for mount in map(_mapping, volumes):
+            for mount in map(_as_mapping, volumes):
                 if mount.get("type") in ("bind", "volume"):
                     copy = mount | {"read_only": True} if is_read_only else dict(mount)
                     result.setdefault(mount.get("target"), copy)
@@ -243,12 +248,12 @@ class _Rewriter:
         return list(result.values())
 
 
-def _mapping(value: object) -> dict[str, Any]:
+def _as_mapping(value: object) -> dict[str, Any]:
     """Return the value if it is a mapping, else an empty one; errors are reported elsewhere."""
     return value if isinstance(value, dict) else {}
 
 
-def _items(value: object) -> list[Any]:
+def _as_list(value: object) -> list[Any]:
     """Return the value if it is a list, else an empty one; errors are reported elsewhere."""
     return value if isinstance(value, list) else []
 
@@ -260,7 +265,7 @@ def _is_network(mode: object) -> bool:
 
 def _add_mounts(service: _Service, mounts: list[dict[str, Any]]) -> None:
     """Add mounts to a service, whose own ones win."""
-    existing = _items(service.get("volumes"))
+    existing = _as_list(service.get("volumes"))
     taken = {mount.get("target") for mount in existing if isinstance(mount, dict)}
     service["volumes"] = [
         *existing,
