@@ -35,7 +35,7 @@ def is_stuck(situation: Situation, spec: ServiceSpec, item: AssignedTask) -> boo
 def describe_failover_delays(situation: Situation, service: ServiceKey) -> Iterator[str]:
     """Yield a sentence for each node that is down, and that the service still waits for."""
     if not situation.snapshot.node_verdicts:
-        return  # no node is down: the usual case needs no look at the tasks
+        return  # no node is down, so skip scanning the tasks
     slots = situation.held.get(service, {}).values()
     for node_id in sorted({item.node_id for items in slots for item in items}):
         due_unix_s = situation.failover_at(node_id, service)

@@ -1,4 +1,4 @@
-"""Plans one service: replicated, global, or a job."""
+"""Reconciles one service (replicated, global or a job): its rollout, volume pins and slots."""
 
 from __future__ import annotations
 
@@ -67,9 +67,11 @@ from dray.views import RolloutState
 
 __all__ = ["ServicePlan", "plan_service", "subject_of"]
 
-_OPEN: Final = GOING | {RolloutState.PAUSED}  # states of a rollout that is not over
-RECOVERED_AFTER_S: Final = 60.0  # its tasks must run this long before a stopped update is over
-_NEVER_RAN: Final = 125  # Docker's own exit code for a container that could not be started
+_UNFINISHED_ROLLOUT_STATES: Final = GOING | {RolloutState.PAUSED}
+RECOVERED_AFTER_S: Final = 60.0  # a paused update is over once its tasks have run this long
+_NOT_STARTED_EXIT_CODE: Final = (
+    125  # Docker's own exit code for a container that could not be started
+)
 
 
 @dataclass(slots=True)
@@ -110,11 +112,11 @@ def plan_service(situation: Situation, key: ServiceKey, record: ServiceRecord) -
     plan.notes += [Note(subject_of(key), why) for why in describe(situation, key)]
     is_global = record.spec.mode.kind in GLOBAL_KINDS
     # The revision that tasks are updated to decides where they may be, and where their data is.
-    rollout = _continued(situation, record, situation.snapshot.rollouts.get(key))
+    rollout = _carry_over_rollout(situation, record, situation.snapshot.rollouts.get(key))
     runs = situation.snapshot.service_revision(key, target_of(record, rollout)) or record
-    before = _before_stop(situation, record, rollout)
+    before = _revision_before_pause(situation, record, rollout)
     if is_global:
-        placed = _newest_form(situation, key, runs.revision, record.revision) or runs
+        placed = _latest_equivalent(situation, key, runs.revision, record.revision) or runs
         homes = homes_of(situation, placed, held, before)
         pinning = Pinning()
         wanted: dict[int, NodeId | None] = dict(homes)
@@ -123,11 +125,13 @@ def plan_service(situation: Situation, key: ServiceKey, record: ServiceRecord) -
             situation, key, runs.spec, [item for items in held.values() for item in items]
         )
         wanted = dict.fromkeys(range(1, record.spec.mode.replicas + 1), pinning.node_id)
-    own = {} if is_global else own_data(situation, key, runs.spec, wanted, held)
-    wanted |= {number: each.node_id for number, each in own.items() if each.node_id is not None}
-    pinnings = (pinning, *own.values())
-    plan.verdicts += dict.fromkeys(change for each in pinnings for change in each.verdicts)
-    plan.notes += dict.fromkeys(note for each in pinnings for note in each.notes)
+    per_slot = {} if is_global else own_data(situation, key, runs.spec, wanted, held)
+    wanted |= {
+        number: data.node_id for number, data in per_slot.items() if data.node_id is not None
+    }
+    pinnings = (pinning, *per_slot.values())
+    plan.verdicts += dict.fromkeys(change for data in pinnings for change in data.verdicts)
+    plan.notes += dict.fromkeys(note for data in pinnings for note in data.notes)
     base = Slot(
         SlotKey(key.project, key.service, 0),
         runs.revision,
@@ -137,7 +141,7 @@ def plan_service(situation: Situation, key: ServiceKey, record: ServiceRecord) -
         pins=pinning.pins,
         waits_for_node=True,
         may_begin=not waits and not pinning.is_torn,
-        is_shared=any(each.is_shared for each in pinnings),
+        is_shared=any(data.is_shared for data in pinnings),
     )
     if record.spec.mode.kind in JOB_KINDS:
         # A rollout from before it became a job would never end.
@@ -145,36 +149,38 @@ def plan_service(situation: Situation, key: ServiceKey, record: ServiceRecord) -
         _plan_job(situation, record, base, wanted, plan, is_open=pinning.is_open)
     else:
         is_open = pinning.is_open
-        _plan_running(situation, record, rollout, base, wanted, plan, before, is_open=is_open)
-    if own:
-        plan.begins = list(_with_own_data(plan.begins, own))
-    _end_unwanted(situation, record, runs, wanted, plan)
+        _plan_long_running(situation, record, rollout, base, wanted, plan, before, is_open=is_open)
+    if per_slot:
+        plan.begins = list(_with_per_slot_pins(plan.begins, per_slot))
+    _stop_surplus_tasks(situation, record, runs, wanted, plan)
     return plan
 
 
-def _with_own_data(begins: Iterable[Action], own: Mapping[int, Pinning]) -> Iterator[Action]:
+def _with_per_slot_pins(
+    begins: Iterable[Action], per_slot: Mapping[int, Pinning]
+) -> Iterator[Action]:
     """Yield the actions that make tasks, with the volumes that only their slots have."""
     for action in begins:
         assert isinstance(action, CreateTask | MoveTask), action
-        data = own.get(action.slot.slot, Pinning())
+        data = per_slot.get(action.slot.slot, Pinning())
         if not data.is_torn:
             yield replace(action, pins=(*action.pins, *data.pins))
 
 
-def _end_unwanted(
+def _stop_surplus_tasks(
     situation: Situation,
     record: ServiceRecord,
     runs: ServiceRecord,
     wanted: Mapping[int, NodeId | None],
     plan: ServicePlan,
 ) -> None:
-    """End the tasks of unwanted slots, except those that must outlast an update."""
+    """Stop the tasks of surplus slots, except those that must outlast an update."""
     held = situation.held.get(ServiceKey(record.project, record.spec.name), {})
     unwanted = [items for number, items in held.items() if number not in wanted]
     stay: set[TaskId] = set()
     if record.spec.mode.kind is ServiceModeKind.GLOBAL:
         earlier = [item for items in unwanted for item in items]
-        stay = {each.task.task_id for each in earlier if outlasts_update(situation, runs, each)}
+        stay = {task.task.task_id for task in earlier if outlasts_update(situation, runs, task)}
         if stay and not plan.is_rolling and _serves_anywhere(situation, runs, wanted):
             stay.clear()
     if stay:
@@ -219,7 +225,7 @@ def _serves_anywhere(situation: Situation, runs: ServiceRecord, wanted: Iterable
 # ---- services that are not jobs
 
 
-def _plan_running(
+def _plan_long_running(
     situation: Situation,
     record: ServiceRecord,
     stored: RolloutVerdict | None,
@@ -232,11 +238,11 @@ def _plan_running(
 ) -> None:
     key = base.key.service_key
     held = situation.held.get(key, {})
-    views = _views(situation, key, target_of(record, stored), wanted, stored)
+    views = _slot_views(situation, key, target_of(record, stored), wanted, stored)
     if stored is not None and stored.state is RolloutState.PAUSED:
         stored = None if _has_recovered(situation, record, views, held) else stored
-    way = _no_way_back(situation, key, stored) if stored is not None else ""
-    is_update = _has_work_to_replace(situation, key, target_of(record, stored), views)
+    blocker = _rollback_blocker(situation, key, stored) if stored is not None else ""
+    is_update = _has_outdated_tasks(situation, key, target_of(record, stored), views)
     awaits = unmet_for_update(situation, record) if is_update else ""
     traffic = traffic_of(situation, record)
     step = advance(
@@ -244,14 +250,14 @@ def _plan_running(
         stored,
         views,
         situation.now_unix_s,
-        no_way_back=way,
+        no_way_back=blocker,
         awaits=awaits,
         traffic=traffic,
         begins_by_degrees=traffic is not None
-        and _may_go_by_degrees(situation, record, stored)
-        and _are_kept(situation, key, views),
+        and _needs_canary(situation, record, stored)
+        and _are_old_revisions_kept(situation, key, views),
     )
-    plan.is_rolling = step.verdict is not None and step.verdict.state in _OPEN
+    plan.is_rolling = step.verdict is not None and step.verdict.state in _UNFINISHED_ROLLOUT_STATES
     _note_rollout(plan, key, step.verdict, situation.snapshot.rollouts.get(key))
     if step.wake_at_unix_s is not None:
         situation.wake_at(step.wake_at_unix_s)
@@ -268,7 +274,7 @@ def _plan_running(
         base = replace(base, order=UpdateOrder.STOP_FIRST)
         plan.notes.append(Note(subject_of(key), f"the update stops old tasks first: {why}"))
     if step.beside is not None:
-        _plan_beside(situation, record, base, wanted, plan, step)
+        _plan_canary_slots(situation, record, base, wanted, plan, step)
         return
     if awaits and step.verdict is None:  # its old tasks have ended, so there is no rollout to hold
         base = replace(base, may_begin=False)
@@ -284,7 +290,7 @@ def _plan_running(
     _plan_slots(situation, record, base, wanted, plan, step.target, kept, held, is_open=is_open)
 
 
-def _plan_beside(
+def _plan_canary_slots(
     situation: Situation,
     record: ServiceRecord,
     base: Slot,
@@ -292,9 +298,9 @@ def _plan_beside(
     plan: ServicePlan,
     step: RolloutStep,
 ) -> None:
-    """Plan the slots of a canary update: each keeps its task, and some have a new one as well.
+    """Plan the slots of a canary update: each keeps its task, and some get a new one as well.
 
-    Tasks of neither revision are of an update that this one has taken the place of: they end.
+    Tasks of neither revision belong to an update that this one has superseded, and are stopped.
     """
     key = base.key.service_key
     assert step.verdict is not None, key
@@ -313,15 +319,15 @@ def _plan_beside(
                 old.setdefault(number, []).append(item)
             else:
                 plan.ends += end_all(situation, [item], ActionReason.NEW_REVISION)
-    has_old, has_new = set(_live(old)), set(_live(new))
-    # Where there was no room for both tasks, the old one has made room: it does not come back.
+    has_old, has_new = set(_live_task_by_slot(old)), set(_live_task_by_slot(new))
+    # Where both tasks did not fit, the old one was stopped to make space, and does not come back.
     lacking = sorted(wanted.keys() - has_old - has_new)
     missing = max(0, step.old_min - len(has_old))
     comes_old = (wanted.keys() - step.beside) | has_old | set(lacking[:missing])
     comes_new = step.beside - comes_old | has_new
     for number in comes_new - comes_old:  # the next task waits for the end of the last one
         new[number] = [*new.get(number, []), *old.pop(number, [])]
-    home = _home_of_data(situation, key, before.spec, held)
+    home = _data_node(situation, key, before.spec, held)
     kept = replace(base, revision=before.revision, spec=before.spec, pins=())
     homes: dict[int, NodeId | None] = dict.fromkeys(comes_old, home)
     _plan_slots(situation, record, kept, homes, plan, before.revision, {}, old, is_open=False)
@@ -331,19 +337,21 @@ def _plan_beside(
     busy |= {action.slot.slot for action in plan.begins}
     if base.may_begin:
         spare = len(has_old) - step.old_min
-        for number, item in sorted(_live(old).items()):
+        for number, item in sorted(_live_task_by_slot(old).items()):
             if number in step.beside - has_new - busy:
                 reason = ActionReason.NEW_REVISION if spare > 0 else ActionReason.BESIDE
-                plan.begins.append(_beside(situation, base, item, reason, wanted[number]))
+                plan.begins.append(_start_alongside(situation, base, item, reason, wanted[number]))
                 spare -= 1
-        alone = sorted((n, item) for n, item in _live(new).items() if n not in has_old | busy)
+        alone = sorted(
+            (n, item) for n, item in _live_task_by_slot(new).items() if n not in has_old | busy
+        )
         for _, item in alone[: max(0, missing - len(lacking))]:
-            plan.begins.append(_beside(situation, kept, item, ActionReason.BESIDE, home))
+            plan.begins.append(_start_alongside(situation, kept, item, ActionReason.BESIDE, home))
     plan.begins.sort(key=lambda action: action.slot)
     plan.notes = list(dict.fromkeys(plan.notes))
 
 
-def _live(held: Mapping[int, list[AssignedTask]]) -> dict[int, AssignedTask]:
+def _live_task_by_slot(held: Mapping[int, list[AssignedTask]]) -> dict[int, AssignedTask]:
     """Return one task of each slot that is not told to stop."""
     return {
         number: next(item for item in items if not item.task.stop)
@@ -352,14 +360,14 @@ def _live(held: Mapping[int, list[AssignedTask]]) -> dict[int, AssignedTask]:
     }
 
 
-def _beside(
+def _start_alongside(
     situation: Situation,
     slot: Slot,
     item: AssignedTask,
     reason: ActionReason,
     node_id: NodeId | None,
 ) -> MoveTask:
-    """Return the action that gives a slot a task of another revision beside the one it has."""
+    """Return the action that starts a task of another revision alongside a slot's current one."""
     return MoveTask(
         item.task.slot,
         item.task.task_id,
@@ -373,12 +381,10 @@ def _beside(
     )
 
 
-def _may_go_by_degrees(
-    situation: Situation, record: ServiceRecord, last: RolloutVerdict | None
-) -> bool:
-    """Return whether an update brings something that has not proved itself yet.
+def _needs_canary(situation: Situation, record: ServiceRecord, last: RolloutVerdict | None) -> bool:
+    """Return whether an update introduces an unproven revision, which calls for a canary.
 
-    What ran before has, and so has what is only restarted, unless its own update is not over.
+    A revert is proven, and so is a mere restart, unless its own update is unfinished.
     """
     if record.reverted_from:
         return False
@@ -388,13 +394,15 @@ def _may_go_by_degrees(
     return not situation.same_work(key, last.from_revision, record.revision)
 
 
-def _are_kept(situation: Situation, key: ServiceKey, views: Mapping[int, SlotView]) -> bool:
-    """Return whether the revisions are known that tasks are to be replaced of."""
+def _are_old_revisions_kept(
+    situation: Situation, key: ServiceKey, views: Mapping[int, SlotView]
+) -> bool:
+    """Return whether the revisions of the tasks to be replaced are still stored."""
     olds = {view.old for view in views.values() if view.old is not None}
     return all(situation.snapshot.service_revision(key, old) is not None for old in olds)
 
 
-def _has_work_to_replace(
+def _has_outdated_tasks(
     situation: Situation, key: ServiceKey, target: ServiceRevision, views: Mapping[int, SlotView]
 ) -> bool:
     """Return whether a service has a live task of another revision, or only such tasks."""
@@ -419,7 +427,7 @@ def _plan_slots(
 ) -> None:
     """Plan each slot: those in `kept` keep that revision for now, all others get the target.
 
-    `held` has the tasks that are looked at.
+    `held` has the tasks to consider.
     """
     key = base.key.service_key
     spec = base.spec
@@ -434,35 +442,35 @@ def _plan_slots(
             "its data is on a network file system that no other node has mounted: its tasks stay"
         )
         plan.notes.append(Note(subject_of(key), message))
-    well = WellSlots(situation, spec, target)
-    left = _tries(situation, record, wanted, held, plan)
+    steady = WellSlots(situation, spec, target)
+    budget = _new_task_limit(situation, record, wanted, held, plan)
     first = min(wanted, default=0)
     own_homes: dict[ServiceRevision, NodeId | None] = {}  # of tasks that keep their revision
     for number, node_id in sorted(wanted.items()):
         items = held.get(number, [])
-        if well.needs_nothing(items, node_id):
+        if steady.needs_nothing(items, node_id):
             continue
         slot_key = SlotKey(key.project, key.service, number)
         may_begin = base.may_begin and (not is_open or number == first)
         revision, is_waiting = kept.get(number, target), number in kept
         if not items:
-            left -= 1
-            if may_begin and left >= 0:
+            budget -= 1
+            if may_begin and budget >= 0:
                 plan.begins.append(first_task(situation, slot_key, revision, node_id, base.pins))
             continue
         own_record = situation.snapshot.service_revision(key, revision)
-        own = own_record.spec if own_record is not None else spec
+        slot_spec = own_record.spec if own_record is not None else spec
         pins = base.pins if not is_open or number == first else ()
-        if is_waiting and own.mode.kind not in GLOBAL_KINDS:
+        if is_waiting and slot_spec.mode.kind not in GLOBAL_KINDS:
             if revision not in own_homes:
-                own_homes[revision] = _home_of_data(situation, key, own, held)
+                own_homes[revision] = _data_node(situation, key, slot_spec, held)
             node_id, pins = own_homes[revision], ()
             if node_id is None:  # it may have data of its own
-                node_id = pinning_of(situation, key, own, items, number).node_id
+                node_id = pinning_of(situation, key, slot_spec, items, number).node_id
         slot = Slot(
             slot_key,
             revision,
-            spec=own,
+            spec=slot_spec,
             may_replace=not is_waiting,
             order=base.order,
             is_singleton=base.is_singleton,
@@ -477,14 +485,14 @@ def _plan_slots(
         plan.add(*plan_slot(situation, slot, items))
 
 
-def _tries(
+def _new_task_limit(
     situation: Situation,
     record: ServiceRecord,
     wanted: Collection[int],
     held: Mapping[int, list[AssignedTask]],
     plan: ServicePlan,
 ) -> int:
-    """Return how many slots without a task get one in this plan, if there is room for it.
+    """Return how many empty slots may get a task in this plan.
 
     Those of a gang are planned together or not at all.
     """
@@ -492,20 +500,20 @@ def _tries(
     project = situation.snapshot.projects.get(record.project)
     if vacant <= FEW or (project is not None and project.spec.gang):
         return vacant
-    most = room_at_most(situation, record.spec)
-    if vacant > most:
+    bound = room_at_most(situation, record.spec)
+    if vacant > bound:
         message = (
-            f"{vacant - most} of its {len(wanted)} replicas are not tried yet: the nodes "
+            f"{vacant - bound} of its {len(wanted)} replicas are not tried yet: the nodes "
             "have no room for that many"
         )
         plan.notes.append(Note(subject_of(ServiceKey(record.project, record.spec.name)), message))
-    return most
+    return bound
 
 
 def _is_held_by_mounts(
     situation: Situation, key: ServiceKey, spec: ServiceSpec, held: Mapping[int, list[AssignedTask]]
 ) -> bool:
-    """Return whether tasks must stay where they should not, as no other node has their data."""
+    """Return whether tasks must stay on a node because no other one has mounted their data."""
     leaving = [
         number
         for number, items in held.items()
@@ -522,7 +530,7 @@ def _is_held_by_mounts(
     return False
 
 
-def _before_stop(
+def _revision_before_pause(
     situation: Situation, record: ServiceRecord, rollout: RolloutVerdict | None
 ) -> ServiceRecord | None:
     """Return the revision of a global service from before a stopped update, or None.
@@ -534,13 +542,13 @@ def _before_stop(
     if rollout.state is not RolloutState.PAUSED or rollout.to_revision != record.revision:
         return None
     key = ServiceKey(record.project, record.spec.name)
-    if _no_way_back(situation, key, rollout) or _is_everywhere(situation, record):
+    if _rollback_blocker(situation, key, rollout) or _is_fully_rolled_out(situation, record):
         return None
-    before = _newest_form(situation, key, rollout.from_revision, record.revision)
+    before = _latest_equivalent(situation, key, rollout.from_revision, record.revision)
     return before if before and before.spec.mode.kind is ServiceModeKind.GLOBAL else None
 
 
-def _newest_form(
+def _latest_equivalent(
     situation: Situation, key: ServiceKey, revision: ServiceRevision, newest: ServiceRevision
 ) -> ServiceRecord | None:
     """Return the last record before the newest one with the same tasks as an earlier revision.
@@ -554,7 +562,7 @@ def _newest_form(
     return None
 
 
-def _is_everywhere(situation: Situation, record: ServiceRecord) -> bool:
+def _is_fully_rolled_out(situation: Situation, record: ServiceRecord) -> bool:
     """Return whether all tasks of a service run a revision, and one has done so for long."""
     key = ServiceKey(record.project, record.spec.name)
     live = [
@@ -564,27 +572,27 @@ def _is_everywhere(situation: Situation, record: ServiceRecord) -> bool:
         if not item.task.stop and not situation.has_reported_end(item)
     ]
     return any(
-        situation.serves(item) and _has_lasted(situation, record, item) for item in live
+        situation.serves(item) and _is_stable(situation, record, item) for item in live
     ) and all(
         situation.same_work(key, item.task.service_revision, record.revision) for item in live
     )
 
 
-def _has_lasted(situation: Situation, record: ServiceRecord, item: AssignedTask) -> bool:
+def _is_stable(situation: Situation, record: ServiceRecord, item: AssignedTask) -> bool:
     """Return whether a task has run for long, unlike one that fails again and again."""
     since_unix_s = situation.now_unix_s - max(record.spec.update.monitor_s, RECOVERED_AFTER_S)
     attempt = situation.attempt(item)
     return attempt is not None and attempt.started_unix_s <= since_unix_s
 
 
-def _home_of_data(
+def _data_node(
     situation: Situation, key: ServiceKey, spec: ServiceSpec, held: Mapping[int, list[AssignedTask]]
 ) -> NodeId | None:
-    every = [item for items in held.values() for item in items]
-    return pinning_of(situation, key, spec, every).node_id
+    tasks = [item for items in held.values() for item in items]
+    return pinning_of(situation, key, spec, tasks).node_id
 
 
-def _continued(
+def _carry_over_rollout(
     situation: Situation, record: ServiceRecord, known: RolloutVerdict | None
 ) -> RolloutVerdict | None:
     """Return a service's rollout with the newest revision as its target, if that continues it.
@@ -614,13 +622,13 @@ def _has_recovered(
     views: Mapping[int, SlotView],
     held: Mapping[int, list[AssignedTask]],
 ) -> bool:
-    """Return whether the tasks of a stopped update run well everywhere, and have for long."""
+    """Return whether all tasks of a paused update are healthy, and have been for long."""
     if not views or any(view.old is not None or not view.is_well for view in views.values()):
         return False
-    return all(_has_lasted(situation, record, item) for items in held.values() for item in items)
+    return all(_is_stable(situation, record, item) for items in held.values() for item in items)
 
 
-def _no_way_back(situation: Situation, key: ServiceKey, rollout: RolloutVerdict) -> str:
+def _rollback_blocker(situation: Situation, key: ServiceKey, rollout: RolloutVerdict) -> str:
     """Return why the revision that a rollout replaces cannot be restored; empty: it can."""
     before = situation.snapshot.service_revision(key, rollout.from_revision)
     if before is None:
@@ -632,7 +640,7 @@ def _no_way_back(situation: Situation, key: ServiceKey, rollout: RolloutVerdict)
     )
 
 
-def _views(
+def _slot_views(
     situation: Situation,
     key: ServiceKey,
     target: ServiceRevision,
@@ -641,14 +649,14 @@ def _views(
 ) -> dict[int, SlotView]:
     """Return the slots as a rollout sees them; empty if there is no rollout, and none is due."""
     held = situation.held.get(key, {})
-    is_open = stored is not None and stored.state in _OPEN
+    is_open = stored is not None and stored.state in _UNFINISHED_ROLLOUT_STATES
     if not is_open and all(
         item.task.service_revision == target for items in held.values() for item in items
     ):
         return {}
     is_long = stored is not None and stored.canary is not None and stored.canary.step > 0
     return {
-        number: _view(situation, key, target, held.get(number, []), is_long=is_long)
+        number: _slot_view(situation, key, target, held.get(number, []), is_long=is_long)
         for number in wanted
     }
 
@@ -667,7 +675,7 @@ def _note_rollout(
         plan.notes.append(Note(subject_of(key), f"its update has stopped: {verdict.message}"))
 
 
-def _view(
+def _slot_view(
     situation: Situation,
     key: ServiceKey,
     target: ServiceRevision,
@@ -675,7 +683,7 @@ def _view(
     *,
     is_long: bool,
 ) -> SlotView:
-    """Return a slot as a rollout sees it; one that `is_long` outlasts restarts of machines."""
+    """Return a slot as a rollout sees it. With `is_long`, a host reboot is not a failure."""
     live = [item for item in items if not item.task.stop]
     new, old = [], []
     for item in live:
@@ -707,7 +715,7 @@ def _view(
 def _has_failed(attempt: AttemptReport, *, may_pause: bool) -> bool:
     """Return whether a new task has failed at least once, even if its node restarted it.
 
-    One that `may_pause` starts again after it has slept, or with its machine: that is no failure.
+    With `may_pause`, a restart after sleeping or after a host reboot is not a failure.
     """
     if attempt.is_asleep:
         return False
@@ -764,7 +772,7 @@ def _plan_job(
     key = base.key.service_key
     held = situation.held.get(key, {})
     allowed = record.spec.mode.parallel_max or len(wanted)
-    under_way = sum(_is_under_way(situation, held.get(number, [])) for number in wanted)
+    under_way = sum(_is_in_progress(situation, held.get(number, [])) for number in wanted)
     has_first = False
     for number, node_id in sorted(wanted.items()):
         slot_key, items = replace(base.key, slot=number), held.get(number, [])
@@ -775,11 +783,11 @@ def _plan_job(
             else:
                 plan.ends += end_all(situation, items, ActionReason.JOB_DONE)
             continue
-        ended = _job_end(situation, record, slot_key, items)
+        ended = _job_result(situation, record, slot_key, items)
         if ended is not None:
             plan.verdicts.append(VerdictPut(ended, ActionReason.JOB_DONE.value))
             continue
-        is_going = _is_under_way(situation, items)
+        is_going = _is_in_progress(situation, items)
         may_begin = base.may_begin and (is_going or under_way < allowed)
         may_begin &= not (is_open and has_first)
         slot = replace(
@@ -788,7 +796,7 @@ def _plan_job(
             pinned_to=node_id,
             order=UpdateOrder.STOP_FIRST,
             may_begin=may_begin,
-            is_shared=True,  # its work is: two tasks at once would do it twice
+            is_shared=True,  # two tasks at once would do the job twice
         )
         ends, begins = plan_slot(situation, slot, items)
         plan.add(ends, begins)
@@ -803,17 +811,17 @@ def _plan_job(
 
 
 def _is_superseded(situation: Situation, verdict: JobVerdict, items: list[AssignedTask]) -> bool:
-    """Return whether other work was begun after a result, as when a migration is reverted."""
+    """Return whether another revision started after a result, as when a migration is reverted."""
     key, done = verdict.slot.service_key, verdict.service_revision
     revisions = (item.task.service_revision for item in items)
     return any(later > done and not situation.same_work(key, done, later) for later in revisions)
 
 
-def _is_under_way(situation: Situation, items: list[AssignedTask]) -> bool:
+def _is_in_progress(situation: Situation, items: list[AssignedTask]) -> bool:
     return any(not item.task.stop and not situation.has_reported_end(item) for item in items)
 
 
-def _job_end(
+def _job_result(
     situation: Situation, record: ServiceRecord, slot: SlotKey, items: list[AssignedTask]
 ) -> JobVerdict | None:
     """Return the final result of a job's slot if it was reported; a success comes first."""
@@ -828,7 +836,7 @@ def _job_end(
         if attempt.state is AttemptState.COMPLETED:
             exit_code, reason = 0, ""
         elif attempt.state is not AttemptState.STOPPED:
-            exit_code, reason = attempt.exit_code or _NEVER_RAN, attempt.reason
+            exit_code, reason = attempt.exit_code or _NOT_STARTED_EXIT_CODE, attempt.reason
         else:
             continue
         times = (attempt.started_unix_s, attempt.since_unix_s)

@@ -1,16 +1,16 @@
-"""Plans one slot: which tasks end and which one is created, so that it has exactly one task.
+"""Reconciles one slot (replica): stops and creates tasks until it has exactly one.
 
-- Of several tasks the one that need not be replaced is kept, then one that serves, then one that
-  has not ended, then the highest (epoch, task id). While it does not serve, one other task may stay
-  as a standby: neither ends until one of them serves.
-- STOP_FIRST: the next task waits for the reported end of the last one. START_FIRST: the last one is
-  kept until the next one runs. Tasks leave a node that is drained, isolated, no longer suitable or
-  without a Docker Engine start-first whatever the service says, unless two tasks would write the
+- Of several tasks, the one that need not be replaced is kept, then one that serves, then one that
+  has not exited, then the highest (epoch, task id). While it does not serve, one other task may
+  stay as a standby: neither is stopped until one of them serves.
+- STOP_FIRST: the next task waits until the last one is reported stopped. START_FIRST: the last one
+  is kept until the next one runs. Tasks leave a node that is drained, isolated, no longer eligible
+  or without a Docker Engine start-first whatever the service says, unless two tasks would write the
   same data; a singleton never has a second task.
 - A task on a node that is down or was removed is not waited for. Unless it has data, it stays
-  assigned until its successor serves: if the node returns first, it is kept and the successor ends.
-  A singleton is waited for until its last grant has run out; then it is replaced, whatever its node
-  is considered to be.
+  assigned until its replacement serves: if the node returns first, it is kept and the replacement
+  is stopped. A singleton is waited for until its last lease has expired; then it is replaced,
+  whatever its node's condition.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from dray.scheduler.store.core.snapshot import VolumeKey
 
 __all__ = ["Slot", "WellSlots", "end_all", "first_task", "must_leave_node", "plan_slot"]
 
-_PLANNED = frozenset(
+_PLANNED_MOVE_REASONS = frozenset(
     {ActionReason.NODE_DRAINED, ActionReason.NODE_ISOLATED, ActionReason.REBALANCED}
 )
 
@@ -83,7 +83,7 @@ class Slot:
 
 
 class WellSlots:
-    """A fast check for slots that need no change, as nearly all of them, nearly always.
+    """A fast check for slots that need no change, which is nearly all of them.
 
     A slot that fails it may still need none: `plan_slot` decides.
     """
@@ -94,7 +94,7 @@ class WellSlots:
         self._spec = spec
         self._revision = revision
         self._leaving = situation.leaving
-        self._homes: dict[NodeId, bool] = {}
+        self._may_stay_by_node: dict[NodeId, bool] = {}
 
     def needs_nothing(self, items: list[AssignedTask], pinned_to: NodeId | None) -> bool:
         """Return whether a slot has exactly the right task, on a node where it may stay.
@@ -112,12 +112,12 @@ class WellSlots:
             return False
         if pinned_to is not None and pinned_to != node_id:
             return False
-        is_home = self._homes.get(node_id)
+        is_home = self._may_stay_by_node.get(node_id)
         if is_home is None:
-            is_home = self._homes[node_id] = self._is_home(node_id)
+            is_home = self._may_stay_by_node[node_id] = self._may_stay_on(node_id)
         return is_home
 
-    def _is_home(self, node_id: NodeId) -> bool:
+    def _may_stay_on(self, node_id: NodeId) -> bool:
         """Return whether a task of the service may stay on a node."""
         situation = self._situation
         return (
@@ -134,21 +134,23 @@ class WellSlots:
 def plan_slot(
     situation: Situation, slot: Slot, items: list[AssignedTask]
 ) -> tuple[list[Action], list[Action]]:
-    """Return the actions that end tasks, and those that create one.
+    """Return the actions that stop tasks, and those that create one.
 
     Args:
         situation: What the plan is made from.
         slot: The desired state.
         items: The slot's tasks, highest (epoch, task id) first.
     """
-    leaving = [item for item in items if item.task.stop or _is_spent(situation, slot, item)]
+    leaving = [
+        item for item in items if item.task.stop or _is_exited_old_task(situation, slot, item)
+    ]
     live = [item for item in items if item not in leaving]
     ends = end_all(situation, leaving, ActionReason.ENDED, is_singleton=slot.is_singleton)
     if not live:
         return ends, _create(situation, slot, leaving)
-    live.sort(key=lambda item: _worth(situation, slot, item), reverse=True)  # stable
+    live.sort(key=lambda item: _keep_priority(situation, slot, item), reverse=True)  # stable
     keep, *others = live
-    standby = _standby(situation, slot, keep, others)
+    standby = _choose_standby(situation, slot, keep, others)
     for item in others:
         if item is not standby:
             is_beaten = situation.serves(keep) and not situation.serves(item)
@@ -158,7 +160,7 @@ def plan_slot(
     if not slot.may_begin:
         return ends, []
     if slot.is_singleton:
-        return _replace_alone(situation, slot, keep, items, ends)
+        return _replace_singleton(situation, slot, keep, items, ends)
     return ends, _move(situation, slot, keep)
 
 
@@ -182,9 +184,9 @@ def end_all(
     *,
     is_singleton: bool = False,
 ) -> list[Action]:
-    """Return the actions that end tasks.
+    """Return the actions that remove tasks.
 
-    Tasks that have ended or are lost with their node are forgotten; the others are told to stop
+    Tasks that have exited or are lost with their node are forgotten; the others are told to stop
     once.
     """
     ends: list[Action] = []
@@ -205,20 +207,20 @@ def must_leave_node(situation: Situation, item: AssignedTask) -> bool:
     return _reason_to_move(situation, slot, item) is not None
 
 
-def _does_other_work(situation: Situation, slot: Slot, item: AssignedTask) -> bool:
+def _needs_new_revision(situation: Situation, slot: Slot, item: AssignedTask) -> bool:
     return slot.may_replace and not situation.does_work(item, slot.revision)
 
 
-def _is_spent(situation: Situation, slot: Slot, item: AssignedTask) -> bool:
-    """Return whether a task of another revision has ended by itself, so that it is not replaced."""
+def _is_exited_old_task(situation: Situation, slot: Slot, item: AssignedTask) -> bool:
+    """Return whether a task of another revision has exited, so that it needs no replacing."""
     return (
-        _does_other_work(situation, slot, item)
+        _needs_new_revision(situation, slot, item)
         and situation.has_reported_end(item)
         and not situation.is_given_up(item)
     )
 
 
-def _worth(situation: Situation, slot: Slot, item: AssignedTask) -> tuple[bool, ...]:
+def _keep_priority(situation: Situation, slot: Slot, item: AssignedTask) -> tuple[bool, ...]:
     """Return the rank of a task among several of one slot, before (epoch, task id).
 
     A task that need not be replaced wins, since ids within an epoch do not tell which of two is
@@ -242,7 +244,7 @@ def _was_running(situation: Situation, item: AssignedTask) -> bool:
     return attempt is not None and attempt.state is AttemptState.RUNNING
 
 
-def _standby(
+def _choose_standby(
     situation: Situation, slot: Slot, keep: AssignedTask, others: list[AssignedTask]
 ) -> AssignedTask | None:
     """Return the task that stays beside the one to keep until either of them serves, or None."""
@@ -258,7 +260,7 @@ def _standby(
         if reason in (None, ActionReason.NODE_DOWN):
             is_over = has_completed or situation.has_reported_end(item)
             return slot.may_overlap and not is_over
-        return _order(situation, slot, item, reason) is UpdateOrder.START_FIRST
+        return _update_order(situation, slot, item, reason) is UpdateOrder.START_FIRST
 
     return max(
         filter(may_stay, others),
@@ -272,12 +274,12 @@ def _create(situation: Situation, slot: Slot, leaving: list[AssignedTask]) -> li
     if not slot.may_begin:
         return []
     waits = slot.is_singleton or slot.order is UpdateOrder.STOP_FIRST
-    has_room = all(
+    are_stopped = all(
         situation.has_ended(item, is_singleton=slot.is_singleton)
         or (slot.may_overlap and situation.is_engine_away(item.node_id))
         for item in leaving
     )
-    if waits and not has_room:
+    if waits and not are_stopped:
         return []
     if not leaving:
         return [first_task(situation, slot.key, slot.revision, slot.pinned_to, slot.pins)]
@@ -286,7 +288,7 @@ def _create(situation: Situation, slot: Slot, leaving: list[AssignedTask]) -> li
     return [CreateTask(slot.key, task_id, slot.revision, reason, slot.pinned_to, slot.pins)]
 
 
-def _replace_alone(
+def _replace_singleton(
     situation: Situation,
     slot: Slot,
     keep: AssignedTask,
@@ -323,14 +325,14 @@ def _move(situation: Situation, slot: Slot, keep: AssignedTask) -> list[Action]:
             situation.new_task_id(),
             slot.revision,
             reason,
-            _order(situation, slot, keep, reason),
+            _update_order(situation, slot, keep, reason),
             target,
             slot.pins,
         )
     ]
 
 
-def _order(
+def _update_order(
     situation: Situation, slot: Slot, item: AssignedTask, reason: ActionReason | None
 ) -> UpdateOrder:
     """Return whether a task ends before or after its successor starts."""
@@ -341,7 +343,7 @@ def _order(
         return UpdateOrder.START_FIRST if may_return else UpdateOrder.STOP_FIRST
     if slot.may_overlap and situation.is_engine_away(item.node_id):
         return UpdateOrder.START_FIRST  # the node could not stop it
-    is_planned = reason in _PLANNED or (
+    is_planned = reason in _PLANNED_MOVE_REASONS or (
         reason is ActionReason.NODE_UNSUITABLE and slot.pinned_to is None
     )
     return UpdateOrder.START_FIRST if is_planned and not slot.is_shared else slot.order
@@ -357,7 +359,7 @@ def _reason_to_move(situation: Situation, slot: Slot, item: AssignedTask) -> Act
         if not is_lost or (slot.waits_for_node and slot.pinned_to == item.node_id):
             return None
         return ActionReason.NODE_DOWN if is_down else ActionReason.NODE_UNREACHABLE
-    if _does_other_work(situation, slot, item):
+    if _needs_new_revision(situation, slot, item):
         return slot.replaces_for
     if slot.pinned_to is not None:
         return ActionReason.NODE_UNSUITABLE if item.node_id != slot.pinned_to else None
