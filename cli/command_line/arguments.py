@@ -124,7 +124,7 @@ def add_compose(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-p", "--project-name", metavar="NAME", help="name of the project")
     add_reading(
         parser,
-        directory="folder that relative paths start from",
+        directory="base directory of relative paths",
         profile='profile to activate; repeat for more, "*" means all',
         env_file="variables in place of .env; repeat for more",
     )
@@ -143,5 +143,5 @@ def add_waiting(parser: argparse.ArgumentParser) -> None:
         type=duration_s,
         default=duration_s(WAIT_DEFAULT),
         metavar="DURATION",
-        help=f"how long to wait; the cluster goes on afterwards (default: {WAIT_DEFAULT})",
+        help=f"how long to wait; the operation continues afterwards (default: {WAIT_DEFAULT})",
     )

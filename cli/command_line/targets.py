@@ -45,7 +45,7 @@ def add_project(
     parser: argparse.ArgumentParser,
     *,
     has_short_file: bool = True,
-    default: str = "that of the Compose file here or in a parent folder",
+    default: str = "that of the Compose file here or in a parent directory",
 ) -> None:
     """Add `-p` and the other flags that the project's name may depend on.
 
@@ -67,7 +67,7 @@ def add_project(
     )
     add_reading(
         parser,
-        directory="folder of that file, as given to `up`",
+        directory="directory of that file, as given to `up`",
         profile="accepted without effect: services of all profiles are included",
         env_file="variables for the project's name, as given to `up`",
     )

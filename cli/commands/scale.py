@@ -14,14 +14,16 @@ __all__ = ["add_arguments", "run"]
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the verb's arguments."""
-    parser.add_argument("scales", nargs="+", metavar="[PROJECT/]SERVICE=REPLICAS")
+    parser.add_argument(
+        "scales", nargs="+", metavar="[PROJECT/]SERVICE=REPLICAS", help="the new replica counts"
+    )
     add_project(parser)
     add_waiting(parser)
     add_format(parser)
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Scale the services, and wait until they are so."""
+    """Scale the services, and wait for them to converge."""
     import asyncio
 
     return asyncio.run(_scale(given, context))

@@ -62,7 +62,7 @@ async def _start(
 
 
 def _last_stopped(off: Iterable[ServiceRecord]) -> set[str]:
-    """Return which of the services without replicas the last call has left so.
+    """Return the stopped services that the most recent call scaled to zero.
 
     The others may be off on purpose: by `dray scale` or by their file.
     """
