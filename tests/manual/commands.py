@@ -59,8 +59,9 @@ def _details(
     command: str, parser: argparse.ArgumentParser, shared: list[tuple[str, str]]
 ) -> list[str]:
     """Return the examples and arguments of a command or action."""
-    parts = [f"```sh\n{format_examples(command)}```\n"]
-    lines = _lines(parser)
+    parts = [f"Usage: `dray {command}{_usage(parser)}`\n"] if _usage(parser) else []
+    parts.append(f"```sh\n{format_examples(command)}```\n")
+    lines = [line for line in _lines(parser) if line[1] or line[0].startswith("`-")]
     if own := [line for line in lines if line not in shared]:
         parts.append(table(("argument", "meaning"), own))
     if others := [line[0].split(", ")[0].split()[0].strip("`") for line in lines if line in shared]:
