@@ -21,6 +21,7 @@ usage: ./dev.sh VERB [ARGUMENTS]
   bench     run benchmarks (NAME...), or list them
   lab       hosts with engines of their own: up N, status, exec, cut, heal, power-off, boot, down
   machines  three emulated machines: the README's quick start, restarts, a power cut (--keep)
+  docs      the manual as a static site in build/manual (SPHINX ARGUMENTS)
   package   a Debian package in dist/ (--python VERSION, --architecture NAME)
   shell     a shell, or a command, in the virtual environment
   help      this text
@@ -292,6 +293,13 @@ verb_machines() {
   run_as_root "$python_bin" -m tests.machines "$@"
 }
 
+verb_docs() {
+  ready
+  rm -rf build/manual # or deleted pages would stay
+  "$python_bin" -m sphinx -q --fail-on-warning --fresh-env -d build/doctrees "$@" docs build/manual
+  say "open build/manual/index.html"
+}
+
 verb_package() {
   ready
   exec packaging/deb/build "$@"
@@ -315,7 +323,7 @@ main() {
   local verb=${1:-help}
   [ $# -eq 0 ] || shift
   case $verb in
-    demo | test | lint | proto | bench | lab | machines | package | shell)
+    demo | test | lint | proto | bench | lab | machines | docs | package | shell)
       need_home
       "verb_$verb" "$@"
       ;;
