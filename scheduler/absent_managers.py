@@ -1,8 +1,8 @@
-"""Stops a manager that a quorum recovery or a restore has left behind.
+"""Stops a manager that a quorum recovery or a restore has left behind, to prevent split brain.
 
 Two such managers still have quorum in their old etcd, and would run every singleton a second time.
 Recovery raises the cluster's generation, so each scheduler compares generations with the managers
-that it once knew and that are now absent from its etcd; the lower one stops for good. Both sides
+that it once knew and that are now absent from its etcd; the lower one stops permanently. Both sides
 call, because either may have a new address.
 """
 

@@ -146,12 +146,12 @@ async def found_with(
 
 
 async def found_earlier(store: Store, sealer: Sealer) -> Founded:
-    """Return the cluster that a store holds.
+    """Return the cluster that a store already holds.
 
     Raises:
         FailedPrecondition: It holds none, or one that has other keys.
-        AlreadyExists: That one has no authority.
-        DrayError: Those of the store.
+        AlreadyExists: The cluster has no CA.
+        DrayError: The store failed.
     """
     cluster = (await store.get(CLUSTER)).item
     if cluster is None:

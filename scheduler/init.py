@@ -301,20 +301,20 @@ def run_init(
     is_restored: bool,
     above: int = 0,
 ) -> ClusterRecord:
-    """Make a cluster, or raise its generation, and return it.
+    """Create a cluster, or raise its generation, and return its record.
 
     Args:
-        urls: etcd's client URLs, with commas between them.
-        files: Certificate, private key and authority for etcd: none, the authority, or all.
-        login: User of etcd and its password; empty: none.
-        insecure: Allow plain text to etcd beyond this machine.
+        urls: etcd's client URLs, separated by commas.
+        files: Certificate, private key and CA for etcd: none, only the CA, or all.
+        login: etcd user and password; empty: none.
+        insecure: Allow unencrypted connections to etcd on other hosts.
         ranges: Values for the fields of `Ranges`, in its order; None: the default.
         is_restored: etcd was restored from a backup.
         above: As for `raise_generation`.
 
     Raises:
-        InvalidRequest: The URLs, files or ranges are wrong. Nothing was sent.
-        DrayError: What `make_cluster` and `raise_generation` raise, and those of the store.
+        InvalidRequest: The URLs, files or ranges are invalid. Nothing was sent.
+        DrayError: From `make_cluster`, `raise_generation` or the store.
     """
     addresses = parse_service_urls(urls)
     tls = _read_tls_files(files, is_tls=addresses[0].is_tls)

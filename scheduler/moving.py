@@ -66,7 +66,7 @@ from dray.views import JoinToken, TokenKind
 
 __all__ = ["Stores", "Target", "close", "copy", "move", "move_in", "reopen"]
 
-TOKEN_S: Final = 3_600.0  # for a machine that is just restarting
+TOKEN_S: Final = 3_600.0  # long enough for a node that is rebooting
 TOLD_WITHIN_S: Final = 60.0  # after an interrupted attempt, schedulers must start first
 ENDED_WITHIN_S: Final = 30.0  # long enough for a killed scheduler's lease to expire
 LOOK_AGAIN_S: Final = 0.1

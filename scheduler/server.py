@@ -139,9 +139,9 @@ class Server:
         """Serve, campaign and lead until cancelled.
 
         Raises:
-            FailedPrecondition: A port, folder or file cannot be used, or the store holds no
+            FailedPrecondition: A port, directory or file cannot be used, or the store holds no
                 cluster.
-            DrayError: An error that a restart does not mend; the message says what to do.
+            DrayError: An error that a restart does not fix; the message says what to do.
         """
         settings = self._settings
         if (files := self._etcd_files) is not None:

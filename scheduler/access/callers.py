@@ -82,7 +82,7 @@ class Callers:
         """Check that a `NodeService` call comes from the node that it names.
 
         Raises:
-            PermissionDenied: By somebody else, or with a certificate that is no longer good.
+            PermissionDenied: The caller is not that node, or its certificate is no longer accepted.
         """
         identity = self.of(context).identity
         if identity is None or identity == Identity(IdentityKind.NODE, node_id):

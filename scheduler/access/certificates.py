@@ -38,7 +38,7 @@ def opened(key: SigningKey, sealer: Sealer) -> Authority:
     """Decrypt a stored CA.
 
     Raises:
-        FailedPrecondition: This scheduler does not have the key that it was sealed with.
+        FailedPrecondition: This scheduler lacks the key that encrypted it.
     """
     name = "the cluster's authority"
     private = sealer.open_bytes(key.private_key, key.certificate, key.sealed_by, name)
@@ -49,7 +49,7 @@ def resealed(record: AuthorityRecord, sealer: Sealer) -> AuthorityRecord:
     """Re-encrypt the private keys of all CAs with the current secrets key.
 
     Raises:
-        FailedPrecondition: This scheduler does not have a key that one was sealed with.
+        FailedPrecondition: This scheduler lacks a key that encrypted one of them.
     """
 
     def anew(key: SigningKey) -> SigningKey:
@@ -94,17 +94,17 @@ class Certificates:
         record: AuthorityRecord,
         life_s: float = CERTIFICATE_S,
     ) -> None:
-        """Make the scheduler's certificate.
+        """Issue the scheduler's certificate.
 
         Args:
             scheduler_id: This scheduler.
-            sealer: Opens the authority's key.
+            sealer: Decrypts the CA's key.
             now_unix_s: Returns the wall clock.
-            record: The cluster's authorities.
-            life_s: How long the certificates hold that it issues, its own among them.
+            record: The cluster's CAs.
+            life_s: The validity of all certificates that it issues, including its own.
 
         Raises:
-            FailedPrecondition: This scheduler cannot open the authority's key.
+            FailedPrecondition: This scheduler cannot decrypt the CA's key.
         """
         self._scheduler_id = scheduler_id
         self._sealer = sealer
@@ -124,11 +124,11 @@ class Certificates:
 
     def follow(self, record: AuthorityRecord | None, tokens: Mapping[str, TokenRecord]) -> None:
         """Apply changed CAs and tokens, and renew the scheduler's certificate when it is due."""
-        now_unix_s, own = self._now_unix_s(), self._own
-        record = record or own.record
-        is_other = record != own.record or in_use(record, now_unix_s) != own.in_use
+        now_unix_s, current = self._now_unix_s(), self._own
+        record = record or current.record
+        is_other = record != current.record or in_use(record, now_unix_s) != current.in_use
         # A certificate from before the clock was set back may not be valid yet.
-        is_current = own.made_unix_s - _CLOCK_SKEW_MAX_S <= now_unix_s < own.renew_unix_s
+        is_current = current.made_unix_s - _CLOCK_SKEW_MAX_S <= now_unix_s < current.renew_unix_s
         if is_other or not is_current:
             self._own = self._issue_own_certificate(record)
         self._tokens = tuple(
@@ -147,9 +147,11 @@ class Certificates:
 
     def serving(self) -> Tls:
         """Return the server-side TLS configuration: the certificate chain and trusted signers."""
-        own = self._own
-        trusted = (*(ca.certificate for ca in own.record.cluster), *self._tokens)
-        return Tls(own.certificate + own.endorsements, own.private_key, b"".join(trusted))
+        current = self._own
+        trusted = (*(ca.certificate for ca in current.record.cluster), *self._tokens)
+        return Tls(
+            current.certificate + current.endorsements, current.private_key, b"".join(trusted)
+        )
 
     def calling(self) -> Tls:
         """Return the TLS configuration for calls to other schedulers; it trusts no join token."""

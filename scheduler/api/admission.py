@@ -164,9 +164,9 @@ class Admission:
         caller = Identity.parse(request.header.caller)
         if caller is not None:
             name = caller.name if caller.kind is IdentityKind.USER else ""
-            own = tuple(user for user in users if user.name == name)
-            is_admin = any(user.role is Role.ADMIN for user in own)
-            users = users if is_admin else own
+            own_records = tuple(user for user in users if user.name == name)
+            is_admin = any(user.role is Role.ADMIN for user in own_records)
+            users = users if is_admin else own_records
         return Answer(ListUsersResponse(users=users), state)
 
     async def remove_user(self, request: cluster_pb2.RemoveUserRequest) -> Answer:

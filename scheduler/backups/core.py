@@ -14,7 +14,7 @@ from dray.names import SchedulerId
 
 __all__ = ["AGAIN_S", "APART_S", "FIRST_AFTER_S", "Look", "is_due", "position"]
 
-FIRST_AFTER_S: Final = 900.0  # a machine that has just started has other work
+FIRST_AFTER_S: Final = 900.0  # a host that has just started has other work
 APART_S: Final = 600.0  # between managers, so that only one etcd is busy at a time
 AGAIN_S: Final = 3_600.0  # minimum time between attempts, failed or not
 _DAY_S: Final = 86_400.0

@@ -174,7 +174,7 @@ class Relays:
         """Return the relay that a node opens; this succeeds once.
 
         Raises:
-            PermissionDenied: It was not requested, or of another node or life.
+            PermissionDenied: It was not requested from this node and incarnation.
             InvalidRequest: An id is malformed.
             NotLeader: Another scheduler leads.
         """

@@ -143,11 +143,11 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         self._image_copies = ImageCopies(self.relays)
 
     def add_to(self, server: grpc.aio.Server, callers: Callers | None = None) -> None:
-        """Register all calls with a server that is not started yet.
+        """Register all RPCs with a server that is not started yet.
 
         Args:
             server: The server.
-            callers: Finds out who calls; None: whoever gets through is believed.
+            callers: Authenticates callers; None: every caller is trusted.
         """
         self._callers = callers
         node_pb2_grpc.add_NodeServiceServicer_to_server(self, server)

@@ -79,11 +79,11 @@ def has_turn(snapshot: Snapshot, me: SchedulerId) -> bool:
 
     Managers restart in id order. One that has not reported its restart may still be starting.
     """
-    record, own = snapshot.authority, snapshot.schedulers.get(me)
-    if record is None or own is None or len(wanted := store_ids(record)) != 1:
+    record, own_record = snapshot.authority, snapshot.schedulers.get(me)
+    if record is None or own_record is None or len(wanted := store_ids(record)) != 1:
         return False
     earlier = (scheduler for other, scheduler in snapshot.schedulers.items() if other < me)
-    is_outdated = bool({*own.store_trusted} - {*wanted})
+    is_outdated = bool({*own_record.store_trusted} - {*wanted})
     return is_outdated and all(scheduler.store_trusted == wanted for scheduler in earlier)
 
 

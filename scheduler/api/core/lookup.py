@@ -40,8 +40,8 @@ def find_project(snapshot: Snapshot, name: str) -> ProjectRecord:
     record = snapshot.projects.get(name)
     if record is None:
         refuse_damaged(snapshot, project=name)
-        shown = name[:_QUOTED_NAME_CHARS_MAX]
-        raise NotFound(f"there is no project {shown!r}", hint="see `dray ls`")
+        quoted = name[:_QUOTED_NAME_CHARS_MAX]
+        raise NotFound(f"there is no project {quoted!r}", hint="see `dray ls`")
     return record
 
 
@@ -57,9 +57,9 @@ def find_service(snapshot: Snapshot, project: str, name: str) -> ServiceRecord:
     if record is None:
         refuse_damaged(snapshot, project=project)
         names = ", ".join(sorted(services_of(snapshot, project))) or "none"
-        shown = name[:_QUOTED_NAME_CHARS_MAX]
+        quoted = name[:_QUOTED_NAME_CHARS_MAX]
         raise NotFound(
-            f"there is no service {shown!r} in project {project}", hint=f"it has: {names}"
+            f"there is no service {quoted!r} in project {project}", hint=f"it has: {names}"
         )
     return record
 
@@ -137,8 +137,8 @@ def find_node(snapshot: Snapshot, name: str) -> NodeRecord:
     for record in snapshot.nodes.values():
         if record.name == name:
             return record
-    shown = name[:_QUOTED_NAME_CHARS_MAX]
-    raise NotFound(f"there is no node {shown!r}", hint="see `dray node ls`")
+    quoted = name[:_QUOTED_NAME_CHARS_MAX]
+    raise NotFound(f"there is no node {quoted!r}", hint="see `dray node ls`")
 
 
 def refuse_damaged(snapshot: Snapshot, *, project: str = "", node_id: NodeId | None = None) -> None:

@@ -49,15 +49,15 @@ class Sealer:
     def __init__(
         self, keys: bytes | None = None, random_bytes: Callable[[int], bytes] | None = None
     ) -> None:
-        """Take the keys.
+        """Load the keys.
 
         Args:
-            keys: One or several of `KEY_BYTES` bytes, one after another; None: nothing is sealed.
-            random_bytes: Draws nonces; needed to seal.
+            keys: One or more keys of `KEY_BYTES` bytes in a row; None: nothing is encrypted.
+            random_bytes: Generates nonces; needed to encrypt.
         """
         self._random_bytes = random_bytes
         self._keys = b""
-        self._ciphers: dict[int, AESGCM] = {}  # the first seals; never changed, only replaced
+        self._ciphers: dict[int, AESGCM] = {}  # the first encrypts; replaced, never mutated
         if keys is not None:
             self.take(keys)
 
@@ -94,8 +94,7 @@ class Sealer:
         """Decrypt the result of `seal_bytes`; `name` describes it in error messages.
 
         Raises:
-            FailedPrecondition: It was sealed with a key that this scheduler does not have, or was
-                changed since.
+            FailedPrecondition: This scheduler lacks its key, or the value was tampered with.
         """
         if not sealed_by:
             return content
@@ -125,8 +124,7 @@ class Sealer:
         """Decrypt a stored record.
 
         Raises:
-            FailedPrecondition: It was sealed with a key that this scheduler does not have, or was
-                changed since.
+            FailedPrecondition: This scheduler lacks its key, or the value was tampered with.
         """
         name, bound_to = f"the content of {record.ref.key}", _content_associated_data(record)
         content = self.open_bytes(record.content, bound_to, record.sealed_by, name)
@@ -141,8 +139,7 @@ class Sealer:
         """Decrypt a stored ingress private key.
 
         Raises:
-            FailedPrecondition: It was sealed with a key that this scheduler does not have, or was
-                changed since.
+            FailedPrecondition: This scheduler lacks its key, or the value was tampered with.
         """
         name, bound_to = f"the key of {record.name}", _key_associated_data(record)
         private_key = self.open_bytes(record.private_key, bound_to, record.sealed_by, name)

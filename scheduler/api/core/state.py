@@ -617,7 +617,7 @@ class State:
     # --- nodes ---
 
     def node(self, record: NodeRecord) -> Node:
-        """Return one node as replies have it."""
+        """Return the API's view of one node."""
         node_id = record.node_id
         observation = self._observation(node_id)
         assignment = self.snapshot.assignments.get(node_id)

@@ -55,7 +55,7 @@ def job_of(state: State, key: ServiceKey) -> Job | None:
 
 
 def _keys(state: State, request: cluster_pb2.ListJobsRequest) -> list[ServiceKey]:
-    """Return the jobs that are asked for, and services that were run by hand."""
+    """Return the requested jobs, and services that have had a one-off run."""
     if request.project:
         find_project(state.snapshot, request.project)
     for name in request.services:
@@ -143,18 +143,20 @@ class _Runs:
         """Return a run that is under way, or that of a job that runs once when it is applied."""
         key, run = ServiceKey(record.project, record.spec.name), record.spec.dray.run
         ends, tasks = self._slot_results.get(key, []), self._state.tasks_of(key)
-        started = [each.started_unix_s for each in ends]
-        started += [each.observed.started_unix_s for each in tasks if each.observed]
+        started = [result.started_unix_s for result in ends]
+        started += [task.observed.started_unix_s for task in tasks if task.observed]
         node_ids = [*(each.node_id for each in ends), *(each.node_id for each in tasks)]
         is_over = run is None and bool(ends) and all(map(_is_over, tasks))
-        failed = next((each for each in ends if each.exit_code), None)
-        waits = next((each.reason for each in tasks if not _is_over(each) and each.reason), "")
+        failed = next((result for result in ends if result.exit_code), None)
+        waits = next((task.reason for task in tasks if not _is_over(task) and task.reason), "")
         return Run(
             run.number if run else 0,
             run.due_unix_s if run else 0.0,
             record.created_unix_s,
             min(filter(None, started), default=0.0),
-            max(each.ended_unix_s for each in ends) or record.created_unix_s if is_over else 0.0,
+            max(result.ended_unix_s for result in ends) or record.created_unix_s
+            if is_over
+            else 0.0,
             (failed.exit_code if failed else 0) if is_over else None,
             failed.reason if failed else waits,
             self._names(node_ids),
@@ -163,8 +165,12 @@ class _Runs:
 
     def _names(self, node_ids: Iterable[NodeId | None]) -> tuple[str, ...]:
         nodes = self._state.snapshot.nodes
-        found = {nodes[each].name if each in nodes else str(each) for each in node_ids if each}
-        return tuple(sorted(found)[:NODES_MAX])
+        names = {
+            nodes[node_id].name if node_id in nodes else str(node_id)
+            for node_id in node_ids
+            if node_id
+        }
+        return tuple(sorted(names)[:NODES_MAX])
 
 
 def _is_off(record: ServiceRecord) -> bool:

@@ -86,7 +86,7 @@ class Candidate:
         scheduler_id: Its id, which survives restarts.
         address: Its address for nodes, users and other schedulers.
         version: Its version of dray.
-        node_id: Node id of its host; None: it runs on a machine that is no node.
+        node_id: Node id of its host; None: its host is not a node.
     """
 
     scheduler_id: SchedulerId
@@ -220,7 +220,7 @@ class Election:
         return self._keeper.take()
 
     async def _next_event(self) -> Event:
-        """Wait for an event, or until the machine's `wake_at_s`."""
+        """Wait for an event, or until the state machine's `wake_at_s`."""
         wake_at_s = self._machine.wake_at_s
         timeout_s = None if wake_at_s is None else max(0.0, wake_at_s - self._clock.monotonic_s())
         try:
@@ -279,7 +279,7 @@ class Election:
             self._log.info("this scheduler may lead again")
 
     async def _watch(self) -> None:
-        """Report every change of the mirror to the machine."""
+        """Report every change of the mirror to the state machine."""
         revision = StoreRevision(0)
         while True:
             snapshot = await self._mirror.wait_changed(revision)

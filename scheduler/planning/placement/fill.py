@@ -392,8 +392,8 @@ class _RowChooser:
         """Return a number for the innermost branch that each row is in: intp[n_rows]."""
         leaf = np.zeros(len(self._rows), dtype=np.intp)
         for codes in self._levels:
-            mine = codes[self._rows]
-            leaf = np.unique(leaf * (int(mine.max()) + 1) + mine, return_inverse=True)[1]
+            row_codes = codes[self._rows]
+            leaf = np.unique(leaf * (int(row_codes.max()) + 1) + row_codes, return_inverse=True)[1]
         return leaf.astype(np.intp)
 
     def _choose_among(
@@ -417,9 +417,9 @@ class _RowChooser:
             self._room.board, self._ask, self._rows, self._ranks, seen, most, self._share_left
         )
         is_open, limit_rank, limit_row = _unexamined_bounds(seen, leaf, by_leaf, self._ranks)
-        mine = leaf[owner]
-        is_safe = (keys < limit_rank[mine]) | (
-            (keys == limit_rank[mine]) & (owner < limit_row[mine])
+        entry_leaves = leaf[owner]
+        is_safe = (keys < limit_rank[entry_leaves]) | (
+            (keys == limit_rank[entry_leaves]) & (owner < limit_row[entry_leaves])
         )
         owner, keys = owner[is_safe], keys[is_safe]
         order = np.argsort(keys, kind="stable")
@@ -454,9 +454,9 @@ class _RowChooser:
         have = np.bincount(
             codes[self._own_rows] + 1, self._own_counts, minlength=int(codes.max()) + 2
         ).astype(np.int64)
-        mine = codes[self._rows[owner]]
-        level: NDArray[np.int64] = _ranks_within(mine) + have[mine + 1]
-        return np.where(mine < 0, -1, level)
+        entry_codes = codes[self._rows[owner]]
+        level: NDArray[np.int64] = _ranks_within(entry_codes) + have[entry_codes + 1]
+        return np.where(entry_codes < 0, -1, level)
 
 
 def _refines(codes: NDArray[np.intp], other: NDArray[np.intp]) -> bool:

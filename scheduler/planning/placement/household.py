@@ -154,7 +154,7 @@ def _node_with_capacity(
             replace(member, slots=member.slots[: _tasks_per_node(member, most)])
             for member in members
         ]
-        counts = [len(each.slots) for each in part]
+        counts = [len(reduced.slots) for reduced in part]
         fits = suits & _has_amounts(room.board.free, _total_demand(asks, counts))
         for ask, count in zip(asks, counts, strict=True):
             if ask.ports:
@@ -171,7 +171,7 @@ def _node_with_capacity(
 
 
 def _fits_all(room: Room, members: Sequence[TaskGroup], node_id: NodeId) -> bool:
-    """Return whether all tasks of these groups find room on a node, one after another."""
+    """Return whether all tasks of these groups fit on a node together."""
     mark = len(room.takes)
     fits = all(
         len(fill(room, replace(member, pinned_to=node_id)).rows) == len(member.slots)

@@ -5,27 +5,27 @@ Guarantees, whatever the input:
 - Pure and deterministic: the same arguments give the same result, whatever the order of the nodes;
   ties go to the lower node id.
 - Exact: no node is ever given more than it has, in any resource (integers throughout).
-- Complete: a task is refused only when no node can take it at the moment of its turn, and the
-  reasons count every node once.
-- Order: higher priority first; then services that others must be near to; then the largest tasks,
-  which find room only while there is some. `PlacementResult.turns` has the order.
-- Apart: while another suitable node has room for a replica, no node gets more than its share of a
-  service of two or more: one replica, or a tenth of them. After that the node with the fewest comes
-  first. Among such nodes no zone gets more than half of the replicas (rounded up), where nodes have
-  that label.
+- Complete: a task is refused only when no node can take it at its turn, and the reasons count every
+  node once.
+- Order: higher priority first; then services that others have a required affinity to; then the
+  largest tasks, which are the hardest to fit. `PlacementResult.turns` has the order.
+- High availability: while a replica fits on another eligible node, no node gets more than its share
+  of a service of two or more: one replica, or a tenth of them. After that the node with the fewest
+  comes first. Among such nodes no zone gets more than half of the replicas (rounded up), where
+  nodes have that label.
 - Spread, if requested: those nodes win whose value of the first `spread_over` attribute has the
   fewest replicas; within it the second, and so on.
-- Near: required affinities are kept, also those of other services about the task; preferred ones
+- Affinity: required rules hold, including other services' rules about the task; preferred ones
   outweigh prices, and prices outweigh the score.
-- What the service asks for (spreading, preferred affinities, the policy BINPACK) outweighs the
-  shares of nodes. Then no node and no zone gets more than half of the replicas while another has
-  room.
+- The service's own settings (spreading, preferred affinities, the policy BINPACK) outweigh the
+  per-node share. Then no node and no zone gets more than half of the replicas while they fit
+  elsewhere.
 - Gangs: all slots of a gang's groups are placed, or none.
-- Households: their tasks go to one node, if possible with room for all (`household.py`).
+- Co-location groups: their tasks go to one node, if possible one that fits all (`household.py`).
 
 It packs by the score of `score.py` (or takes the emptiest node with the policy SPREAD). Requests
-that no node of the cluster can meet (devices that are no GPUs or named by their ids, unknown
-attributes) are refused for every node, with that reason, rather than ignored.
+that no node can meet (devices that are not GPUs or are named by id, unknown attributes) are refused
+for every node, with that reason, rather than ignored.
 """
 
 from __future__ import annotations
@@ -210,7 +210,7 @@ class Placer:
 
 
 def explain_again(whole: Unplaced, before: Unplaced) -> Unplaced:
-    """Return the refusal of a gang's group that found no room itself, with its own advice."""
+    """Return the refusal of a gang's group that did not fit itself, with its own advice."""
     return Unplaced(whole.slots, whole.refusals, before.nearest, before.advice)
 
 

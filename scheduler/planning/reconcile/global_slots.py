@@ -118,14 +118,14 @@ def outlasts_update(situation: Situation, runs: ServiceRecord, item: AssignedTas
         item: The task.
     """
     key = ServiceKey(runs.project, runs.spec.name)
-    own = situation.snapshot.service_revision(key, item.task.service_revision)
+    record = situation.snapshot.service_revision(key, item.task.service_revision)
     return (
-        own is not None
-        and own.revision < runs.revision
-        and own.spec.mode.kind is ServiceModeKind.GLOBAL
+        record is not None
+        and record.revision < runs.revision
+        and record.spec.mode.kind is ServiceModeKind.GLOBAL
         and not item.task.stop
         and not situation.has_reported_end(item)
-        and not situation.same_work(key, own.revision, runs.revision)
+        and not situation.same_work(key, record.revision, runs.revision)
         and situation.is_registered(item.node_id)
-        and _should_have_task(situation, own, item.node_id, has_task=True)
+        and _should_have_task(situation, record, item.node_id, has_task=True)
     )

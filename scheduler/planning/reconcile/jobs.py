@@ -273,7 +273,7 @@ def _stopped_verdict(situation: Situation, slot: SlotKey, why: str) -> JobVerdic
 def _record_run_history(
     situation: Situation, record: ServiceRecord, run: JobRun, ends: list[JobVerdict]
 ) -> Iterator[VerdictChange]:
-    """Yield how a run ended, and the removal of what was kept of the oldest one."""
+    """Yield a run's result, and the deletion of the oldest results beyond `RUNS_KEPT`."""
     job = ServiceKey(record.project, run.job)
     failed = next((result for result in ends if result.exit_code), None)
     started = [result.started_unix_s for result in ends if result.started_unix_s]

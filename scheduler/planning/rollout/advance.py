@@ -73,10 +73,10 @@ class RolloutStep:
         verdict: The new state of the rollout; None: there is none.
         target: The revision that tasks are updated to.
         waiting: Slots whose task must not be replaced yet; all others get `target`.
-        wake_at_unix_s: When the next step is due by time alone, or None.
-        beside: Slots that have a task of the target beside that of the revision before, which all
-            slots keep; None: each has one task.
-        old_min: So many of the latter stay even if there is no room for new ones.
+        wake_at_unix_s: When the next step is due regardless of events, or None.
+        beside: In a canary step, the slots that run a target task alongside their old one; None:
+            each slot has one task.
+        old_min: This many old tasks stay even if new ones do not fit.
     """
 
     verdict: RolloutVerdict | None
@@ -231,12 +231,12 @@ def _advance_canary(
 
 
 def _roll_back_canary(
-    verdict: RolloutVerdict, found: Shifted, slots: Mapping[int, SlotView], now_unix_s: float
+    verdict: RolloutVerdict, progress: Shifted, slots: Mapping[int, SlotView], now_unix_s: float
 ) -> RolloutVerdict:
-    why, percent = found.errors, found.verdict.percent
-    if found.failed:
-        name = f"{verdict.service.service}.{found.failed[0]}"
-        reason = slots[found.failed[0]].why
+    why, percent = progress.errors, progress.verdict.percent
+    if progress.failed:
+        name = f"{verdict.service.service}.{progress.failed[0]}"
+        reason = slots[progress.failed[0]].why
         why = f"{name} failed{f': {reason}' if reason else ''}"
     return replace(
         verdict,
@@ -245,7 +245,7 @@ def _roll_back_canary(
         failed_slots=(),
         message=f"revision {verdict.to_revision} was rolled back at {percent} % of the traffic: "
         f"{why}",
-        canary=replace(found.verdict, percent=0),
+        canary=replace(progress.verdict, percent=0),
     )
 
 

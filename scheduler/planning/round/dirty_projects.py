@@ -143,9 +143,9 @@ class DirtyProjects:
 
         Args:
             scope: Its scope, from `scope`.
-            waiting: Slots that found no room.
-            left: Projects that were carried out only in part: they are due again.
-            timed: Projects for which its plan has named a time; with an empty name all of them.
+            waiting: Slots that could not be placed.
+            left: Projects that were only partly committed; they are due again.
+            timed: Projects that requested a wake-up time; an empty name means all of them.
         """
         assert scope.services is not None, "not from here"
         projects = {key.project for key in scope.services}

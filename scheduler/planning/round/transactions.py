@@ -211,7 +211,7 @@ class _BatchBuilder:
     steps: list[Step] = field(default_factory=list)
 
     def add(self, step: Step) -> bool:
-        """Apply a step; return False, without a change, if the batch has no room for it."""
+        """Apply a step; return False, without a change, if it does not fit in the batch."""
         new = [node_id for node_id in step.node_ids if node_id not in self.touched]
         added_bytes = sum([_added_bytes(edit) for edit in step.edits])
         if new:

@@ -169,10 +169,14 @@ def apply_project(
     )
 
 
-def _without_old_options(spec: ProjectSpec, told: Collection[str] = ()) -> ProjectSpec:
+def _without_old_options(
+    spec: ProjectSpec, requested_networks: Collection[str] = ()
+) -> ProjectSpec:
     """Return a project for validation; existing networks may have options that are now refused."""
     networks = tuple(
-        network if network.key in told else dataclasses.replace(network, driver_opts=())
+        network
+        if network.key in requested_networks
+        else dataclasses.replace(network, driver_opts=())
         for network in spec.networks
     )
     return dataclasses.replace(spec, networks=networks)

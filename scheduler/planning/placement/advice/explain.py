@@ -310,22 +310,22 @@ def _describe_failed_constraints(room: Room, group: TaskGroup, node: PlacementNo
 
 
 def _suggest_constraint_fix(
-    node: PlacementNode, constraint: PlacementConstraint, own: str | None
+    node: PlacementNode, constraint: PlacementConstraint, node_value: str | None
 ) -> str:
     """Return the smallest change with which a constraint would hold on the node.
 
     Args:
         node: The node.
-        constraint: What it fails.
-        own: The node's value; None: it has no such label.
+        constraint: The constraint that it fails.
+        node_value: The node's value; None: it has no such label.
     """
     if constraint.op is ConstraintOp.NOT_EQUAL:
         return "without it the service would fit"
     name = attribute_name(constraint.key)
     if name == "node.role" and not node.is_manager:
         return "managers are the nodes whose machine runs a scheduler"
-    if own is not None:
-        return f"{constraint.key} == {own} would match"
+    if node_value is not None:
+        return f"{constraint.key} == {node_value} would match"
     if name.startswith(ENGINE_LABELS):
         label = name.removeprefix(ENGINE_LABELS)
         return f'"labels": ["{label}={constraint.value}"] in its daemon.json would make it match'

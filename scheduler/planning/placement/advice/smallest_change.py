@@ -45,11 +45,11 @@ _IGNORED_FOR_REPLICA_LIMIT: Final = frozenset({RefusalReason.REPLICAS_PER_NODE, 
 
 @dataclass(frozen=True, slots=True)
 class Shrunk:
-    """A smaller amount for each task, and the number of waiting tasks that fit with it.
+    """A smaller reservation per task, and the number of pending tasks that fit with it.
 
     Attributes:
         amount: In the resource's unit; thousandths of GPUs. 0: no amount is small enough.
-        fits: Number of waiting tasks that find room.
+        fits: Number of pending tasks that fit.
         others: Number of running tasks that would have to use the smaller amount as well.
     """
 
@@ -108,25 +108,25 @@ class _FitCounter:
         shortage: Shortage,
         waiting: int,
     ) -> None:
-        own, returned = _replaceable_tasks(room, group, ask)
+        replaceable, returned = _replaceable_tasks(room, group, ask)
         is_open = np.logical_and.reduce(
             [mask for reason, mask in masks if reason not in _IGNORED_FOR_RESERVATION]
         )
-        rows = np.flatnonzero(is_open | (own > 0))
+        rows = np.flatnonzero(is_open | (replaceable > 0))
         self._waiting = waiting
-        self.others = int(own.sum())
+        self.others = int(replaceable.sum())
         free = room.board.free[rows]
         free = np.where(free == UNLIMITED, UNLIMITED, np.maximum(free + returned[rows], 0))
-        most = _fit_by_other_resources(room, ask, rows, free, shortage, own[rows])
+        most = _fit_by_other_resources(room, ask, rows, free, shortage, replaceable[rows])
         if per_node_max := ask.spec.placement.replicas_per_node_max:
-            have = _replicas_per_node(room, group)[rows] - own[rows]
+            have = _replicas_per_node(room, group)[rows] - replaceable[rows]
             most = np.minimum(most, np.maximum(per_node_max - have, 0))
         most = np.minimum(most, waiting + self.others)
-        self._fit_max = np.where(is_open[rows], most, np.minimum(most, own[rows]))
+        self._fit_max = np.where(is_open[rows], most, np.minimum(most, replaceable[rows]))
         self._fit_by_amount = _fit_by_amount(room, ask, rows, free, shortage)
 
     def fits(self, amount: int) -> int:
-        """Return the number of waiting tasks that find room if each task requests this amount."""
+        """Return the number of pending tasks that fit if each task reserves this amount."""
         held = np.minimum(self._fit_by_amount(amount), self._fit_max)
         return min(max(int(held.sum()) - self.others, 0), self._waiting)
 
@@ -216,22 +216,22 @@ def _replaceable_tasks(
     starts before the old one ends, since their room does not help then; all are left out if the
     service has GPUs. Tasks placed in this round always count.
     """
-    own = np.zeros(len(room.view.nodes), dtype=np.int64)
-    returned = np.zeros((len(own), len(room.view.resources)), dtype=np.int64)
+    counts = np.zeros(len(room.view.nodes), dtype=np.int64)
+    returned = np.zeros((len(counts), len(room.view.resources)), dtype=np.int64)
     if group.spec.task.reservations.gpu is not None:
-        return own, returned
+        return counts, returned
     stays = group.spec.update.order is UpdateOrder.START_FIRST
     for row, count in room.replicas[group.service].items():
         run = [
             running for running in room.view.nodes[row].running if running.service == group.service
         ]
         placed = max(count - sum(share.count for share in run), 0)
-        own[row], returned[row] = placed, placed * ask.amounts
+        counts[row], returned[row] = placed, placed * ask.amounts
         for share in () if stays else run:
             left = share.count - share.ending
-            own[row] += left
+            counts[row] += left
             returned[row] += left * reservation_row(share.reservations, room.view.resources)
-    return own, returned
+    return counts, returned
 
 
 def _fit_by_amount(

@@ -143,8 +143,10 @@ def task_keys(
     situation: Situation, service: ServiceKey, spec: ServiceSpec, slot: int
 ) -> list[VolumeKey]:
     """Return all volumes and paths whose data pins the task of a slot."""
-    own = volume_keys(situation, service, spec, slot) if slot and may_have_own_data(spec) else []
-    return [*volume_keys(situation, service, spec), *own]
+    slot_keys = (
+        volume_keys(situation, service, spec, slot) if slot and may_have_own_data(spec) else []
+    )
+    return [*volume_keys(situation, service, spec), *slot_keys]
 
 
 def may_have_own_data(spec: ServiceSpec) -> bool:

@@ -111,18 +111,18 @@ def _invalid_field(field: str, text: str) -> InvalidRequest:
 
 
 def check_room(snapshot: Snapshot, project: str, services: Iterable[ServiceSpec]) -> None:
-    """Refuse more replicas than all nodes together have addresses for.
+    """Refuse more replicas than all nodes together have IP addresses for.
 
-    Amounts of CPU and so on are no reason: a node may come that has more. A cluster without nodes
-    takes anything: they are still to join.
+    CPU and other resources are not checked, because a larger node may join later. A cluster without
+    nodes accepts any count, since its nodes are still to join.
 
     Args:
-        snapshot: The store as it is.
-        project: Whose services they are.
-        services: Services as they are to be.
+        snapshot: The stored state.
+        project: The project of the services.
+        services: The requested services.
 
     Raises:
-        InvalidRequest: The message says how many the cluster can hold.
+        InvalidRequest: The message says how many replicas the cluster can hold.
     """
     nodes, per_node = len(snapshot.nodes), snapshot.cluster.limits.tasks_per_node_max
     most = nodes * per_node

@@ -27,19 +27,19 @@ _PortOwners = dict[_Port, Listeners[str]]  # services that have a port, "shop/we
 def with_ports(
     snapshot: Snapshot, project: str, services: Iterable[ServiceSpec]
 ) -> list[ServiceSpec]:
-    """Return services whose ports on all nodes are chosen where the file leaves them open.
+    """Return the services with a port assigned wherever the file leaves the published port open.
 
-    A service keeps the ports that were chosen for it before.
+    A service keeps the ports that were assigned to it before.
 
     Args:
-        snapshot: The store as it is.
-        project: Whose services they are.
-        services: All of the project's services as they are to be.
+        snapshot: The stored state.
+        project: The project of the services.
+        services: All of the project's requested services.
 
     Raises:
-        AlreadyExists: A port belongs to another service, or one of a single node to one of all; or
-            a route does.
-        ResourceExhausted: No port is left in the range, or the proxies cannot take the routes.
+        AlreadyExists: Another service has one of the ports or routes, or a host-mode port conflicts
+            with an ingress-mode one.
+        ResourceExhausted: No port is left in the range, or the routes exceed the proxies' limits.
     """
     requested = list(services)
     names = {service.name for service in requested}

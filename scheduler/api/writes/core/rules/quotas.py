@@ -29,13 +29,13 @@ _Amounts: TypeAlias = tuple[int, int, int]
 
 @dataclass(frozen=True, slots=True)
 class _Resource:
-    """Something that a quota bounds.
+    """A resource that a quota limits.
 
     Attributes:
         field: Its field of `Quota`.
-        flag: The argument of `dray user set`.
-        name: Its name for people.
-        text: Writes an amount as that argument takes it.
+        flag: Its flag of `dray user set`.
+        name: Its display name.
+        text: Formats an amount as that flag accepts it.
     """
 
     field: str
@@ -75,7 +75,7 @@ def takes_quota(before: Snapshot, after: Snapshot, project: str, user: User | No
         )
         for store in (before, after)
     )
-    bounds = [getattr(user.quota, each.field) for each in _RESOURCES]
+    bounds = [getattr(user.quota, kind.field) for kind in _RESOURCES]
     increases = [
         0 if bound is None else max(0, more - less)
         for bound, more, less in zip(bounds, new, old, strict=True)
@@ -112,8 +112,8 @@ def _usage_by_project(
     for key, record in snapshot.services.items():
         specs.setdefault(key.project, []).append(record.spec)
     return {
-        project: uses.sum(own)
-        for project, own in specs.items()
+        project: uses.sum(project_specs)
+        for project, project_specs in specs.items()
         if user.role is not Role.DEPLOYER or matches(project, user.projects)
     }
 
