@@ -6,6 +6,7 @@ These are blocking wrappers around `dray.scheduler.store.etcd.members`.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import shutil
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -21,6 +22,7 @@ __all__ = [
     "holds_data",
     "is_member",
     "join_store",
+    "keep_earlier_copy",
     "move_member",
     "promote_member",
     "remove_member",
@@ -43,8 +45,15 @@ def set_aside(layout: Layout, verb: str) -> None:
     """Rename the data directory of a removed member, so that etcd starts empty."""
     if holds_data(layout):
         kept = _set_aside_path(layout, verb)
-        shutil.rmtree(kept, ignore_errors=True)
+        keep_earlier_copy(kept)
         layout.store_data.rename(kept)
+
+
+def keep_earlier_copy(path: Path) -> None:
+    """Give a number to what an earlier command has set aside: it may be the only good copy."""
+    if path.exists():
+        numbered = (path.with_name(f"{path.name}-{number}") for number in itertools.count(1))
+        path.rename(next(candidate for candidate in numbered if not candidate.exists()))
 
 
 def take_back(layout: Layout, verb: str) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import base64
 import binascii
 import fcntl
-import itertools
 import json
 import os
 import secrets
@@ -25,6 +24,7 @@ from dray.cli.machine.layout import Layout
 from dray.cli.machine.store.backup import LENGTH_BYTES, key_files
 from dray.cli.machine.store.certificate import issue_store_certificate, read_store_authority
 from dray.cli.machine.store.generation import raise_generation, seen_generation
+from dray.cli.machine.store.members import keep_earlier_copy
 from dray.cli.machine.store.sealed import Secret, unsealed
 from dray.cli.machine.store.settings import peer_url, store_settings
 from dray.errors import FailedPrecondition, InvalidRequest
@@ -86,7 +86,7 @@ def restore(
         generation = raise_generation(staging, name, seen_generation(layout))
         has_old = home.exists()
         if has_old:
-            _keep_earlier_copy(replaced)
+            keep_earlier_copy(replaced)
         if is_mount:
             _swap_contents(home, staging, replaced)
         else:
@@ -101,13 +101,6 @@ def restore(
     layout.settings.mkdir(parents=True, exist_ok=True)
     write_file(layout.store_settings, store_settings(layout, name, address).encode(), 0o644)
     return Restored(made_unix_s, generation, replaced if has_old else None)
-
-
-def _keep_earlier_copy(replaced: Path) -> None:
-    """Rename what an earlier restore set aside: after a wrong restore it is the only copy."""
-    if replaced.exists():
-        paths = (replaced.with_name(f"{replaced.name}-{number}") for number in itertools.count(1))
-        replaced.rename(next(path for path in paths if not path.exists()))
 
 
 def _swap_contents(home: Path, staging: Layout, replaced: Path) -> None:

@@ -32,7 +32,7 @@ from dray.cli.machine.store.certificate import (
 )
 from dray.cli.machine.store.generation import seen_generation
 from dray.cli.machine.store.key_file import read_key_file
-from dray.cli.machine.store.members import take_back
+from dray.cli.machine.store.members import set_aside, take_back
 from dray.cli.machine.store.sealed import (
     CHUNK_BYTES,
     HEAD_BYTES,
@@ -166,6 +166,18 @@ def test_an_authority_that_is_half_written_is_made_anew(tmp_path, monkeypatch):
 
 
 # --- going on alone ---
+
+
+def test_data_that_was_set_aside_is_never_deleted(layout):
+    """Earlier copies are numbered, and `take_back` restores the newest."""
+    log = layout.store_data / "member/wal/0.wal"
+    for content in ("first", "second", "third"):
+        log.parent.mkdir(parents=True)
+        log.write_text(content)
+        set_aside(layout, "readdress")
+    take_back(layout, "readdress")
+    logs = sorted(layout.manager.glob("etcd.before-readdress-*/member/wal/0.wal"))
+    assert [path.read_text() for path in (*logs, log)] == ["first", "second", "third"]
 
 
 def test_data_that_go_on_alone_stay_on_their_disk(layout, monkeypatch):
