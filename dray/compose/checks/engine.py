@@ -15,6 +15,7 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from dray.compose.checks.databases import has_database_files
 from dray.images import is_reference
 from dray.model import (
     ContainerSpec,
@@ -149,6 +150,8 @@ def only_one(service: ServiceSpec) -> str:
     port = next((each for each in service.ports if _is_of_node(each)), None)
     if port is not None:
         return f"both would have port {port.published} of the node (mode: host)"
+    if has_database_files(task.container):
+        return "both would write to the files of one database"
     devices = (each.source for each in task.container.devices)
     device = next((each for each in devices if not _SHARED_DEVICES.fullmatch(each)), "")
     return f"both would use {device}" if device else ""

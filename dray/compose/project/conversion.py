@@ -34,6 +34,7 @@ from dray.compose.types import Build, Position, Problem
 from dray.errors import DrayError
 from dray.model import MountKind, ProjectSpec, ServiceSpec, UpdateOrder
 from dray.names import check_project_name, dns_label
+from dray.templates.swarm import NO_STACK
 
 __all__ = ["FINDINGS_MAX", "to_project"]
 
@@ -154,10 +155,14 @@ def _data_at_risk(sheet: Sheet, project: ProjectSpec) -> Iterator[Problem]:
         written = [
             mount for mount in mounts if mount.kind is MountKind.VOLUME and not mount.read_only
         ]
-        if any(not mount.source for mount in written):
-            message = "an anonymous volume is deleted when its task is replaced; name it to keep it"
-            yield sheet.finding(("services", service.name, "volumes"), message)
         overlaps = service.update.order is UpdateOrder.START_FIRST and not only_one(service)
+        if any(not mount.source for mount in written) and (overlaps or project.name == NO_STACK):
+            message = (
+                "an anonymous volume is deleted when its task is replaced; name it to keep it"
+                if project.name == NO_STACK
+                else "with start-first each task gets new anonymous volumes; old ones are kept"
+            )
+            yield sheet.finding(("services", service.name, "volumes"), message)
         if overlaps and any(mount.source for mount in written):
             message = "old and new task write to one volume at once; a database needs stop-first"
             path = ("services", service.name, "deploy", "update_config", "order")

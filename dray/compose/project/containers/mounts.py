@@ -51,7 +51,9 @@ def _mount(place: Place) -> Mount | None:
         return None
     target = place.at("target")
     if not target.text().startswith("/"):
-        target.fault(f"{target.text()!r} is not an absolute path")
+        is_drive = target.text()[1:3] == ":/"
+        hint = "a one-letter volume name is read as a Windows drive, as in Compose: rename it"
+        target.fault(f"{target.text()!r} is not an absolute path", hint if is_drive else "")
     for key in _OPTION_KEYS:
         options = place.at(key)
         if options.value and key != text and not (key == "volume" and text == "cluster"):

@@ -143,6 +143,11 @@ def test_the_place_in_the_file_is_named() -> None:
         ({"ports": [{"target": 80, "mode": "host"}]}, ""),
         ({"devices": [{"source": "/dev/net/tun"}, {"source": "/dev/dri"}]}, ""),
         ({"devices": [{"source": "vendor.com/class=device"}]}, ""),
+        ({"image": "docker.io/library/postgres:17"}, "one database"),
+        ({"image": "postgres", "tmpfs": ["/var/lib/postgresql/data"]}, ""),
+        ({"volumes": [{"type": "bind", "source": "/db", "target": "/data/db"}]}, "one database"),
+        ({"image": "redis:8"}, ""),
+        ({"image": "redis", "volumes": [{"type": "volume", "target": "/data"}]}, "one database"),
     ],
 )
 def test_what_two_tasks_cannot_have_at_once(service: dict[str, Any], text: str) -> None:
@@ -159,15 +164,26 @@ def test_what_two_tasks_cannot_have_at_once(service: dict[str, Any], text: str) 
 @pytest.mark.parametrize(
     ("mount", "order", "paths"),
     [
-        ({}, "stop-first", ["services.web.volumes"]),
+        ({}, "stop-first", []),
+        ({}, "start-first", ["services.web.volumes"]),
         ({"source": "data"}, "start-first", ["services.web.deploy.update_config.order"]),
         ({"source": "data", "read_only": True}, "start-first", []),
         ({"source": "data"}, "stop-first", []),
     ],
 )
 def test_settings_that_put_a_volume_at_risk_are_noted(mount, order, paths):
-    """An anonymous volume goes with its task; with start-first, two tasks write a named one."""
+    """With start-first, two tasks write a named volume, and an anonymous one is not inherited."""
     volumes = [{"type": "volume", "target": "/data", **mount}]
     config = a_config({"volumes": volumes, "deploy": {"update_config": {"order": order}}})
     found = project_of({**config, "volumes": {"data": {"name": "shop_data"}}})
     assert [note.path for note in found.ignored] == paths
+
+
+def test_a_one_letter_volume_name_is_explained() -> None:
+    """Compose reads `a:/d` as one Windows path on every platform, and the engine refuses it."""
+    from dray.compose import LoadRequest, load
+
+    text = "services: {web: {image: nginx, volumes: ['a:/d']}}\nvolumes: {a: {}}\n"
+    loaded = load(LoadRequest(("/shop/compose.yaml",)), MemoryFiles({"compose.yaml": text}))
+    (refusal,) = loaded.refusals
+    assert "read as a Windows drive" in str(refusal)
