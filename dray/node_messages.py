@@ -240,13 +240,17 @@ class OrphanReport:
 
 @dataclass(frozen=True, slots=True)
 class NodeVolume:
-    """A named volume on the node; `key` is its key under `volumes:`, `name` is Docker's."""
+    """A named volume on the node; `key` is its key under `volumes:`, `name` is Docker's.
+
+    An anonymous volume has an `AnonymousKey`, and `used_unix_s`: the last start or exit with it.
+    """
 
     project: str
     key: str
     name: str
     driver: str = ""
     created_unix_s: float = 0.0
+    used_unix_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)

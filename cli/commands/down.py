@@ -33,7 +33,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "-v",
         "--volumes",
         action="store_true",
-        help="also remove its named volumes; their data is lost",
+        help="also remove its volumes; their data is lost",
     )
     parser.add_argument(
         "--remove-orphans",

@@ -39,6 +39,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             "revision needs them"
         ),
     )
+    prune.add_argument(
+        "--volumes",
+        action="store_true",
+        help="also remove anonymous volumes that no container uses, even of stopped services",
+    )
     prune.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
 
 
@@ -74,7 +79,9 @@ def _prune(given: argparse.Namespace, context: Context) -> ExitCode:
 
     async def plan(client: Client) -> tuple[list[Prune], tuple[str, ...]]:
         found = await ask_nodes(client, given.nodes, with_sizes=True)
-        return pruned(found.nodes, await needed_images(client), is_all=given.all), found.missing
+        needed = await needed_images(client)
+        prunes = pruned(found.nodes, needed, is_all=given.all, with_volumes=given.volumes)
+        return prunes, found.missing
 
     prunes, missing = ask(context, plan)
     for line in missing:

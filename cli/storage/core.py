@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from dray.anonymous_volumes import parse_anonymous_key
 from dray.images import copy_reference, full_name
 
 if TYPE_CHECKING:
@@ -105,8 +106,8 @@ def volumes_of(
 
 
 def is_anonymous(volume: StoredVolume) -> bool:
-    """Return whether nobody has given a volume a name."""
-    return _ANONYMOUS.fullmatch(volume.name) is not None
+    """Return whether a volume has neither a name nor a project."""
+    return not volume.project and _ANONYMOUS.fullmatch(volume.name) is not None
 
 
 def shown_name(volume: StoredVolume) -> str:
@@ -132,17 +133,19 @@ class Prune:
         node: The node.
         images: Images that nothing needs.
         cache_bytes: What is kept for builds.
+        volumes: Anonymous volumes of projects that no container mounts.
     """
 
     node: str
     images: tuple[StoredImage, ...]
     cache_bytes: int
+    volumes: tuple[StoredVolume, ...] = ()
 
     @property
     def bytes_min(self) -> int:
         """Bytes that become free at least: layers that several images have may go as well."""
         own = (each.size_bytes - (each.shared_bytes or 0) for each in self.images)
-        return sum(own) + self.cache_bytes
+        return sum(own) + self.cache_bytes + sum(v.size_bytes or 0 for v in self.volumes)
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -153,7 +156,11 @@ class Prune:
 
 
 def pruned(
-    nodes: Mapping[str, StorageAnswer], needed: Iterable[str], *, is_all: bool
+    nodes: Mapping[str, StorageAnswer],
+    needed: Iterable[str],
+    *,
+    is_all: bool,
+    with_volumes: bool = False,
 ) -> list[Prune]:
     """Return what can go from each node that has something to lose.
 
@@ -163,6 +170,7 @@ def pruned(
         nodes: What they store.
         needed: Names of images that services need, or may go back to.
         is_all: Also images that have a tag.
+        with_volumes: Also anonymous volumes that dray has kept, and that no container mounts.
     """
     kept = {full_name(each) for each in needed}
     found = []
@@ -172,8 +180,13 @@ def pruned(
             for each in storage.images
             if not each.containers and (is_all or not each.tags) and not _is_kept(each, kept)
         )
-        if images or storage.build_cache_bytes:
-            found.append(Prune(node, images, storage.build_cache_bytes or 0))
+        volumes = tuple(
+            volume
+            for volume in storage.volumes
+            if with_volumes and not volume.users and parse_anonymous_key(volume.key)
+        )
+        if images or volumes or storage.build_cache_bytes:
+            found.append(Prune(node, images, storage.build_cache_bytes or 0, volumes))
     return found
 
 

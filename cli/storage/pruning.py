@@ -45,7 +45,8 @@ async def remove_unused(client: Client, prunes: Sequence[Prune]) -> list[str]:
     problems: list[str] = []
 
     async def on(prune: Prune) -> None:
-        removal = StorageRemoval(prune.names, build_cache=prune.cache_bytes > 0)
+        volumes = tuple(volume.name for volume in prune.volumes)
+        removal = StorageRemoval(prune.names, volumes=volumes, build_cache=prune.cache_bytes > 0)
         async with turns:
             try:
                 done = [each async for each in client.remove_storage(prune.node, removal)]

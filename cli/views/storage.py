@@ -136,6 +136,9 @@ def prune_lines(prune: Prune) -> list[str]:
     lines += [f"    {name}" for name in names[:IMAGES_SHOWN_MAX]]
     if len(names) > IMAGES_SHOWN_MAX:
         lines.append(f"    and {len(names) - IMAGES_SHOWN_MAX} more")
+    if prune.volumes:  # all are named, since their data is lost
+        lines[0] += f", {counted(len(prune.volumes), 'volume')} with all data"
+        lines += [f"    {shown_name(volume)}" for volume in prune.volumes]
     return lines
 
 

@@ -18,6 +18,7 @@ from dray.model import (
     Health,
     ProjectParts,
     ServiceKey,
+    SlotKey,
     TaskSpecEntry,
 )
 from dray.names import ClusterId, NodeId, TaskId, job_of_run
@@ -144,6 +145,7 @@ class Agent:
         self.removals = VolumeRemovals(
             parts.runtime, self.tasks, parts.log, self.volumes_changed.send
         )
+        self.directory = parts.disk.folder
         self.followed = Followed()
         self.outputs = Outputs(parts.disk.folder / "outputs", parts.runtime)
         self._steps = Steps(
@@ -382,6 +384,10 @@ class Agent:
             if state.state is AttemptState.RUNNING:
                 return state.container_id
         return None
+
+    def tasks_of(self, slot: SlotKey) -> list[TaskState]:
+        """Return the tasks of a slot that are on this node."""
+        return [state for state in self.tasks.states.values() if state.slot == slot]
 
     async def may_run(self, work: Work) -> bool:
         """Return whether a container may start now; a singleton's is guarded from then on."""

@@ -19,14 +19,17 @@ __all__ = [
     "LABEL_VOLUME_CLUSTER",
     "LABEL_VOLUME_KEY",
     "LABEL_VOLUME_PROJECT",
+    "LABEL_VOLUME_USED",
     "VolumePlan",
     "removable_volumes",
+    "used_unix_s",
     "volume_plan",
 ]
 
 LABEL_VOLUME_CLUSTER: Final = "dray.cluster-id"
 LABEL_VOLUME_PROJECT: Final = "dray.project"
 LABEL_VOLUME_KEY: Final = "dray.volume"
+LABEL_VOLUME_USED: Final = "dray.last-used"  # of anonymous volumes; Unix seconds
 
 _NAMED: Final = (MountKind.VOLUME, MountKind.CLUSTER)
 
@@ -88,6 +91,14 @@ def volume_request(spec: VolumeSpec, project: str, cluster_id: ClusterId) -> Vol
         LABEL_VOLUME_KEY: spec.key,
     }
     return VolumeRequest(spec.name, spec.driver or "local", spec.driver_opts, string_map(labels))
+
+
+def used_unix_s(volume: Volume) -> float:
+    """Return when a container with an anonymous volume last started or exited; 0: none has."""
+    try:
+        return float(dict(volume.labels).get(LABEL_VOLUME_USED, 0))
+    except ValueError:
+        return 0.0
 
 
 def removable_volumes(

@@ -46,6 +46,7 @@ __all__ = [
     "LogChunk",
     "LogQuery",
     "LogStream",
+    "MountedVolume",
     "PullProgress",
     "Pulled",
     "Refusal",
@@ -129,6 +130,7 @@ class ContainerRequest:
         environment: Variables that dray sets (`DRAY_…`); those of the spec override them.
         volumes_from: Container whose anonymous volumes it gets, including those that the image
             declares; empty: it gets new ones.
+        has_task_volumes: Marks the container: its anonymous volumes are not to outlive its task.
     """
 
     name: str
@@ -140,6 +142,16 @@ class ContainerRequest:
     hostname: str = ""
     environment: StringMap = ()
     volumes_from: str = ""
+    has_task_volumes: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class MountedVolume:
+    """A writable volume of a container; `is_anonymous`: the engine created it for a container."""
+
+    target: str
+    name: str
+    is_anonymous: bool = False
 
 
 class ContainerState(enum.Enum):
@@ -173,6 +185,8 @@ class Container:
         parse_error: Why the engine's description of it could not be read; empty: it could.
         check_failure: How its health check failed, with its last output, on one line of at most 400
             characters; empty unless it is UNHEALTHY.
+        volumes: Its writable volumes.
+        has_task_volumes: As in its request.
     """
 
     container_id: str
@@ -190,6 +204,8 @@ class Container:
     ipv4_address: str = ""
     parse_error: str = ""
     check_failure: str = ""
+    volumes: tuple[MountedVolume, ...] = ()
+    has_task_volumes: bool = False
 
 
 class Refusal(enum.Enum):
@@ -566,7 +582,10 @@ class Runtime(Protocol):
         ...
 
     async def remove(self, container_id: str) -> None:
-        """Kill and remove a container with its anonymous volumes; no error if there is none."""
+        """Kill and remove a container; no error if there is none.
+
+        Its anonymous volumes are removed too, unless `label_volume` was called for one of them.
+        """
         ...
 
     async def wait(
@@ -688,6 +707,10 @@ class Runtime(Protocol):
         """Return the id of a local image and its digests in its repository, if it is there."""
         ...
 
+    async def image_volumes(self, reference: str) -> tuple[str, ...] | Refused:
+        """Return the paths that a local image declares with `VOLUME`."""
+        ...
+
     async def resolve_image(
         self, reference: str, credentials: RegistryCredentials | None
     ) -> str | Refused:
@@ -742,6 +765,10 @@ class Runtime(Protocol):
         Refused (NAME_TAKEN) if it has another driver, or data and other options; refused
         (retryable) while a container mounts one that is to be recreated.
         """
+        ...
+
+    async def label_volume(self, name: str, labels: StringMap) -> None:
+        """Add labels to an existing volume, in place of those that were added before."""
         ...
 
     async def volume_directory(self, name: str) -> str:

@@ -824,16 +824,19 @@ class NodeVolume(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     DRIVER_FIELD_NUMBER: _builtins.int
     CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
+    USED_UNIX_S_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
     key: _builtins.str
-    """Key under the project's `volumes:`."""
+    """Key under the project's `volumes:`, or SERVICE.SLOT.TASK@PATH of an anonymous volume."""
     name: _builtins.str
     """Name of the Docker volume."""
     driver: _builtins.str
     """Its driver."""
     created_unix_s: _builtins.float
     """When it was made, by Docker's record."""
+    used_unix_s: _builtins.float
+    """Of an anonymous volume: when a container with it last started or exited; 0: none has."""
     def __init__(
         self,
         *,
@@ -842,10 +845,11 @@ class NodeVolume(_message.Message):
         name: _builtins.str = ...,
         driver: _builtins.str = ...,
         created_unix_s: _builtins.float = ...,
+        used_unix_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "driver", b"driver", "key", b"key", "name", b"name", "project", b"project"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "driver", b"driver", "key", b"key", "name", b"name", "project", b"project", "used_unix_s", b"used_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -86,6 +86,15 @@ class Work:
         """Whose container it is."""
         return ContainerIdentity(self.cluster_id, self.task.task_id, self.attempt, self.task.slot)
 
+    @property
+    def has_task_volumes(self) -> bool:
+        """Whether its anonymous volumes are removed with the task, as in Swarm.
+
+        Those of jobs would fill the disk, and so would those of `docker service create`, which no
+        `down -v` ever removes.
+        """
+        return self.entry.is_job or self.task.slot.project == NO_STACK
+
 
 def container_name(work: Work) -> str:
     """Return the Docker name of an attempt's container.
@@ -195,6 +204,7 @@ def container_request(
         hostname="" if has_name or keeps_id or template.container.hostname else hostname,
         environment=string_map(_environment(work)),
         volumes_from=former,
+        has_task_volumes=work.has_task_volumes,
     )
 
 

@@ -51,6 +51,7 @@ from dray.node.runtime.interface import (
     LogStream,
     Runtime,
 )
+from dray.node.volumes.spool import spooled
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.node_messages import MembersQuery, OpenRelay
 from dray.tls import client_channel
@@ -447,8 +448,11 @@ class _Relay:
             assert cluster_id is not None
             await self._parts.volumes.replace(options.volume, cluster_id, self._archive())
             return
-        async with self._place(options) as (container_id, path):
-            await self._parts.runtime.write_archive(container_id, path, self._archive())
+        async with (
+            self._place(options) as (container_id, path),
+            spooled(self._archive(), self._parts.agent.directory) as archive,
+        ):
+            await self._parts.runtime.write_archive(container_id, path, archive)
 
     @contextlib.asynccontextmanager
     async def _place(self, options: CopyOptions) -> AsyncIterator[tuple[str, str]]:

@@ -21,6 +21,7 @@ from dray.node.core.volumes import (
     LABEL_VOLUME_CLUSTER,
     LABEL_VOLUME_KEY,
     LABEL_VOLUME_PROJECT,
+    used_unix_s,
 )
 from dray.node.interfaces import Discovery
 from dray.node.runtime import interface as runtime_interface
@@ -244,4 +245,5 @@ def _node_volume(volume: Volume) -> NodeVolume:
         volume.name,
         volume.driver,
         volume.created_unix_s,
+        used_unix_s(volume),
     )

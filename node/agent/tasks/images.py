@@ -90,6 +90,13 @@ class TaskImages:
         copy = replace(image, reference=copy_reference(image.reference))
         return await self._runtime.create(replace(request, spec=replace(request.spec, image=copy)))
 
+    async def declared_volumes(self, image: ImageOptions) -> tuple[str, ...] | Refused:
+        """Return the `VOLUME` paths of an image that was pulled or copied."""
+        paths = await self._runtime.image_volumes(image.reference)
+        if isinstance(paths, Refused) and "@" in image.reference:
+            return await self._runtime.image_volumes(copy_reference(image.reference))
+        return paths
+
     async def _find_local(self, image: ImageOptions) -> Pulled | Refused:
         """Return the image if it was pulled or copied before."""
         never = replace(image, pull_policy=PullPolicy.NEVER)

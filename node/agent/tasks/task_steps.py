@@ -8,16 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, Protocol
 
 from dray.clock import Clock
 from dray.errors import DrayError
-from dray.model import Mount, RestartCondition, ServiceKey
+from dray.model import Mount, RestartCondition, ServiceKey, SlotKey
 from dray.names import TaskId
 from dray.node.agent.core.adoption import ended_event
+from dray.node.agent.core.anonymous_volumes import with_volumes
 from dray.node.agent.core.container_request import (
     Work,
     container_name,
@@ -43,6 +44,7 @@ from dray.node.agent.core.task import (
     pause_after,
     returns_at_once,
 )
+from dray.node.agent.tasks.anonymous_volumes import AnonymousVolumes
 from dray.node.agent.tasks.contents import ContentFiles
 from dray.node.agent.tasks.docker_sockets import NOT_SERVED, DockerSockets
 from dray.node.agent.tasks.hooks import run_hook, stop_gracefully
@@ -103,6 +105,10 @@ class LocalServices(Protocol):
         """Return the container id of a running task of a service; None: there is none here."""
         ...
 
+    def tasks_of(self, slot: SlotKey) -> Sequence[TaskState]:
+        """Return the tasks of a slot that are on this node."""
+        ...
+
     async def may_run(self, work: Work) -> bool:
         """Return whether a container may start now: not a singleton's without a grant."""
         ...
@@ -157,6 +163,7 @@ class Steps:
             peer_image: Fetches an image from another node; None: none is copied.
         """
         self._images = TaskImages(runtime, contents, peer_image)
+        self._anonymous = AnonymousVolumes(runtime, self._images, services.tasks_of, volume_made)
         self._keep_output = keep_output
         self._volume_made = volume_made
         self._read_out = read_out
@@ -254,6 +261,9 @@ class Steps:
         )
         if isinstance(files, Refused):
             return StepRefused(files)
+        anonymous = await self._anonymous.provide(work, former, (path for _, path in files))
+        if isinstance(anonymous, Refused):
+            return StepRefused(anonymous)
         shared = {}
         for service in services_shared_with(work):
             container_id = self._services.container_of(service)
@@ -269,10 +279,11 @@ class Steps:
         request = container_request(
             work,
             attached.network,
-            mounts=volumes.mounts if mounts is None else mounts,
+            mounts=with_volumes(volumes.mounts if mounts is None else mounts, anonymous.names),
             files=files,
             shared=shared,
-            former=former,
+            # Docker loses track of a volume's user if it is both inherited and mounted by name.
+            former="" if anonymous.names else former,
         )
         made = await self._images.create(request)
         if isinstance(made, Refused) and made.refusal is Refusal.NAME_TAKEN:
@@ -280,7 +291,7 @@ class Steps:
             made = Created(found.container_id) if found is not None else made
         if isinstance(made, Refused):
             return StepRefused(made)
-        remark = NOT_SERVED if mounts is None else ""
+        remark = NOT_SERVED if mounts is None else anonymous.remark
         if made.dropped:
             remark = f"this machine does not support {', '.join(made.dropped)}"
         return ContainerCreated(made.container_id, attached.address, attached.address6, remark)
@@ -359,6 +370,8 @@ class Steps:
         """
         await self.drop_ahead(work)  # the container had ended, and somebody ran `docker restart`
         container_id = state.container_id
+        with contextlib.suppress(DrayError):  # repeated before the container is removed
+            await self._anonymous.record_use(work, container_id)
         rules = TaskRules(work.entry.template.restart, is_job=work.entry.is_job)
         may_return = not rules.is_job and rules.restart.condition is not RestartCondition.NONE
 
@@ -436,6 +449,7 @@ class Steps:
             await stop_gracefully(self._runtime, self._clock, container_id, spec)
         else:
             await self._runtime.stop(container_id, signal="", grace_s=spec.stop_grace_s)
+        await self._anonymous.record_use(work, container_id)
         return ContainerStopped()
 
     async def _drain(self, pid: int, grace_s: float) -> None:
@@ -454,7 +468,7 @@ class Steps:
         """Remove the container of the attempt before the previous one, whose logs stay readable."""
         former = replace(work, attempt=work.attempt - 2)
         if former.attempt >= 1 and (found := await self.find(former)) is not None:
-            await self._remove(found.container_id)
+            await self._remove(found)
 
     async def forget(self, work: Work, state: TaskState) -> None:
         """Remove a task's containers, address and files from the node. Volumes stay."""
@@ -465,11 +479,13 @@ class Steps:
             if found is not None:
                 if self._keep_output is not None:
                     await self._keep_output(replace(work, attempt=attempt), found.container_id)
-                await self._remove(found.container_id)
+                await self._remove(found)
+        self._anonymous.forget(state.task_id)
         await self._network.release(state.task_id)
         await self._contents.remove(state.task_id)
 
-    async def _remove(self, container_id: str) -> None:
+    async def _remove(self, container: Container) -> None:
         """Remove a container once those who follow its logs have read all of them."""
-        await self._read_out(container_id)
-        await self._runtime.remove(container_id)
+        await self._read_out(container.container_id)
+        await self._anonymous.keep(container)
+        await self._runtime.remove(container.container_id)

@@ -32,10 +32,15 @@ from dray.errors import (
     PeerMisbehaved,
     Unavailable,
 )
-from dray.model import Health, ImageOptions
+from dray.model import Health, ImageOptions, StringMap
 from dray.names import ClusterId
 from dray.node.runtime.core.volumes import clash, is_outdated
 from dray.node.runtime.docker.client import CALLS_MAX, EngineClient, EngineRefusal, in_path
+from dray.node.runtime.docker.core.added_labels import (
+    companion_name,
+    labelled_name,
+    with_added_labels,
+)
 from dray.node.runtime.docker.core.answers import (
     EVENT_ACTIONS,
     Answer,
@@ -312,9 +317,10 @@ class DockerRuntime:
         return True
 
     async def remove(self, container_id: str) -> None:
-        """Remove a container and its anonymous volumes, killing it if it runs."""
+        """Remove a container, killing it if it runs, and its anonymous volumes unless labelled."""
+        is_kept = await self._has_kept_volumes(container_id)
         try:
-            options = {"v": "1", "force": "1"}
+            options = {"v": "0" if is_kept else "1", "force": "1"}
             await self._client.call("DELETE", f"/containers/{container_id}", query=options)
         except EngineRefusal as err:
             if err.status == 404:
@@ -322,6 +328,16 @@ class DockerRuntime:
             if err.status != 409:
                 raise FailedPrecondition(one_line(err.message)) from err
             await self._removed_by_others(container_id)
+
+    async def _has_kept_volumes(self, container_id: str) -> bool:
+        """Return whether an anonymous volume of a container is labelled, or might be."""
+        try:
+            container = await self.inspect(container_id, seen_within_s=CACHED_FOR_S)
+        except PeerMisbehaved:
+            return True
+        mounts = container.volumes if container is not None else ()
+        names = [companion_name(mount.name) for mount in mounts if mount.is_anonymous]
+        return any([await self.volume_exists(name) for name in names])
 
     async def _removed_by_others(self, container_id: str) -> None:
         """Wait until a container that somebody else is removing is gone."""
@@ -507,6 +523,13 @@ class DockerRuntime:
         """Return the id of a local image and its digests in its repository, if it is there."""
         return await inspect_image(self._client, lookup)
 
+    async def image_volumes(self, reference: str) -> tuple[str, ...] | Refused:
+        """Return the paths that a local image declares with `VOLUME`."""
+        image = await find_image(self._client, reference)
+        if image is None:
+            return Refused(Refusal.IMAGE_NOT_FOUND, f"No such image: {reference}")
+        return tuple((image.get("Config") or {}).get("Volumes") or ())
+
     async def resolve_image(
         self, reference: str, credentials: RegistryCredentials | None
     ) -> str | Refused:
@@ -579,6 +602,13 @@ class DockerRuntime:
             return _refused(err)
         return volume_from_list(made)
 
+    async def label_volume(self, name: str, labels: StringMap) -> None:
+        """Add labels to an existing volume, in place of those that were added before."""
+        request = VolumeRequest(companion_name(name), labels=labels)
+        result = await self._removed(f"/volumes/{in_path(request.name)}")
+        if isinstance(made := result or await self._make_volume(request), Refused):
+            raise Unavailable(f"cannot label volume {name}: {made.message}")
+
     async def volume_directory(self, name: str) -> str:
         """Return the directory in which the engine stores a volume's files; empty: it has none."""
         return await volume_directory(self._client, name)
@@ -591,12 +621,19 @@ class DockerRuntime:
         """Return the volumes with this label and value, sorted by name."""
         filters = json.dumps({"label": [f"{label[0]}={label[1]}"]})
         found = await self._client.call("GET", "/volumes", query={"filters": filters})
-        listed = [volume_from_list(each) for each in found.get("Volumes") or ()]
+        entries = {entry["Name"]: entry for entry in found.get("Volumes") or ()}
+        for name in set(map(labelled_name, entries)) - {"", *entries}:
+            if (entry := await self._found(f"/volumes/{in_path(name)}")) is not None:
+                entries[name] = entry
+            else:  # removed with `docker volume rm`
+                await self._removed(f"/volumes/{in_path(companion_name(name))}")
+        listed = map(volume_from_list, with_added_labels(entries.values()))
         return tuple(sorted(listed, key=lambda volume: volume.name))
 
     async def remove_volume(self, name: str) -> Refused | None:
         """Remove a volume with its data; refused while a container mounts it."""
-        return await self._removed(f"/volumes/{in_path(name)}")
+        refused = await self._removed(f"/volumes/{in_path(name)}")
+        return refused or await self._removed(f"/volumes/{in_path(companion_name(name))}")
 
     async def _removed(self, path: str) -> Refused | None:
         try:

@@ -16,12 +16,11 @@ from typing import Final
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, NotFound, Unavailable
 from dray.images import is_meant
-from dray.model import Health, ImageOptions, PullPolicy
+from dray.model import Health, ImageOptions, PullPolicy, StringMap, string_map
 from dray.names import ClusterId
 from dray.node.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
 from dray.node.runtime.core.signals import SIGNALLED_EXIT_CODE, signal_number
 from dray.node.runtime.core.volumes import clash, is_outdated
-from dray.node.runtime.docker.core.create_request import volumes_needed
 from dray.node.runtime.fake.engine import (
     Call,
     FakeContainer,
@@ -227,7 +226,7 @@ class FakeRuntime:
             await self._engine.change()
 
     async def remove(self, container_id: str) -> None:
-        """Remove a container and its anonymous volumes, killing it if it runs."""
+        """Remove a container, killing it if it runs, and its anonymous volumes unless labelled."""
         container = await self._find(container_id)
         if container is not None:
             self._engine.remove(container)
@@ -375,6 +374,13 @@ class FakeRuntime:
         digests = (name.partition("@")[2],) if "@" in name else ()
         return ImageInfo(image_id=image_digest(name), digests=digests)
 
+    async def image_volumes(self, reference: str) -> tuple[str, ...] | Refused:
+        """Return the paths that a local image declares with `VOLUME`."""
+        engine = await self._reach()
+        if reference not in engine.images:
+            return Refused(Refusal.IMAGE_NOT_FOUND, f"No such image: {reference}")
+        return engine.image_volumes.get(reference, ())
+
     async def resolve_image(
         self, reference: str, credentials: RegistryCredentials | None
     ) -> str | Refused:
@@ -437,7 +443,7 @@ class FakeRuntime:
         volumes = []
         for name in sorted(engine.volumes):
             labels = dict(engine.volume_labels.get(name, ()))
-            slots = (made.identity.slot for made, spec in specs if name in volumes_needed(spec))
+            slots = (user.request.identity.slot for user in engine.users(name))
             volumes.append(
                 StoredVolume(
                     name,
@@ -495,6 +501,11 @@ class FakeRuntime:
             engine.volume_options[request.name] = request.driver_opts
         return clash(_volume(engine, request.name), request)
 
+    async def label_volume(self, name: str, labels: StringMap) -> None:
+        """Add labels to an existing volume."""
+        known = (await self._reach()).volume_labels
+        known[name] = string_map(dict(known.get(name, ())) | dict(labels))
+
     async def volume_directory(self, name: str) -> str:
         """Return the directory that a test has given a volume; empty: none."""
         engine = await self._reach()
@@ -518,7 +529,7 @@ class FakeRuntime:
     async def remove_volume(self, name: str) -> Refused | None:
         """Remove a volume with its data; refused while a container mounts it."""
         engine = await self._reach()
-        if any(name in volumes_needed(each.request.spec) for each in engine.containers.values()):
+        if engine.users(name):
             return Refused(Refusal.OTHER, f"remove {name}: volume is in use", retryable=True)
         engine.volumes.pop(name, None)
         engine.volume_labels.pop(name, None)

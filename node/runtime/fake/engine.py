@@ -34,6 +34,7 @@ from dray.node.runtime.interface import (
     ContainerState,
     LogChunk,
     LogStream,
+    MountedVolume,
     Refusal,
     Refused,
     RuntimeEvent,
@@ -115,6 +116,7 @@ class FakeContainer:
         files: Content of its files by absolute path; None is a folder.
         timers: Its pending changes.
         check_failure: How its check failed.
+        volumes: Its writable volumes.
     """
 
     container_id: str
@@ -134,6 +136,7 @@ class FakeContainer:
     )
     timers: list[asyncio.TimerHandle] = field(default_factory=list)
     check_failure: str = ""
+    volumes: tuple[MountedVolume, ...] = ()
 
     @property
     def is_running(self) -> bool:
@@ -157,6 +160,8 @@ class FakeContainer:
             image_digest=image_digest(self.request.spec.image.reference),
             ipv4_address=self.request.network.ipv4_address if self.is_running else "",
             check_failure=self.check_failure,
+            volumes=self.volumes,
+            has_task_volumes=self.request.has_task_volumes,
         )
 
 
@@ -165,6 +170,7 @@ class FakeEngine:
 
     Attributes:
         images: Platform ("linux/amd64") of every image on the node, by reference.
+        image_volumes: The `VOLUME` paths of images, by reference.
         registry: Platform of every image that can be pulled, by reference.
         loaded: Id of every image that came as an archive, by reference.
         volumes: Driver of every volume, by name.
@@ -194,6 +200,7 @@ class FakeEngine:
         self.now_unix_s = now_unix_s
         self.platform = platform
         self.images = dict.fromkeys(images, platform)
+        self.image_volumes: dict[str, tuple[str, ...]] = {}
         self.loaded: dict[str, str] = {}
         self.registry: dict[str, str] = {}
         self.volumes: dict[str, str] = {}
@@ -330,17 +337,32 @@ class FakeEngine:
         refused = self._refusal(request)
         if refused is not None:
             return refused
-        for mount in request.spec.mounts:
-            if mount.kind is MountKind.VOLUME and not mount.source:
-                self.volumes[f"anonymous-{self._made}-{mount.target}"] = "local"
         self._made += 1
         spec = request.spec
         command = (*(spec.entrypoint or ()), *(spec.command or ()))
         container_id = hashlib.sha256(f"container {self._made}".encode()).hexdigest()
         container = FakeContainer(container_id, request, self.program(command))
+        container.volumes = tuple(self._mount_volumes(request))
         self.containers[container_id] = container
         self.emit(RuntimeEventKind.CREATED, container)
         return container
+
+    def _mount_volumes(self, request: ContainerRequest) -> Iterable[MountedVolume]:
+        """Yield the writable volumes of a new container, creating the anonymous ones."""
+        former = self.containers.get(request.volumes_from)
+        sources = dict.fromkeys(self.image_volumes.get(request.spec.image.reference, ()), "")
+        taken = {mount.target: mount for mount in former.volumes} if former is not None else {}
+        for mount in request.spec.mounts:
+            taken.pop(mount.target, None)
+            sources.pop(mount.target, None)
+            if mount.kind is MountKind.VOLUME and not mount.read_only:
+                sources[mount.target] = mount.source
+        yield from taken.values()
+        for target, source in sources.items():
+            if target not in taken:
+                name = source or f"anonymous-{self._made}-{target}"
+                self.volumes.setdefault(name, "local")
+                yield MountedVolume(target, name, is_anonymous=not source)
 
     def _refusal(self, request: ContainerRequest) -> Refused | None:
         spec, image = request.spec, request.spec.image
@@ -427,7 +449,21 @@ class FakeEngine:
         for timer in container.timers:
             timer.cancel()
         del self.containers[container.container_id]
+        anonymous = {mount.name for mount in container.volumes if mount.is_anonymous}
+        if not anonymous & self.volume_labels.keys():
+            for name in anonymous:
+                if not self.users(name):
+                    self.volumes.pop(name, None)
         self.emit(RuntimeEventKind.REMOVED, container)
+
+    def users(self, name: str) -> list[FakeContainer]:
+        """Return the containers that mount a volume."""
+        return [
+            container
+            for container in self.containers.values()
+            if name in volumes_needed(container.request.spec)
+            or any(mount.name == name for mount in container.volumes)
+        ]
 
     def emit(self, kind: RuntimeEventKind, container: FakeContainer) -> None:
         """Send an event to the listeners, unless the engine is unreachable."""

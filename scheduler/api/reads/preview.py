@@ -93,7 +93,7 @@ class Previews:
         self, memory: LeaderMemory, snapshot: Snapshot, goal: RebalanceGoal, moves_max: int
     ) -> PlanRebalanceResponse:
         view = self._fleet.view(snapshot, memory.observed)
-        stays = staying(snapshot, lambda mode: mode is not RebalanceMode.OFF)
+        stays = staying(snapshot, memory.observed, lambda mode: mode is not RebalanceMode.OFF)
         plan = plan_moves(view, moves_max, GOALS[goal], stays)
         names = {node_id: record.name for node_id, record in snapshot.nodes.items()}
         there = _slots_by_node(snapshot)

@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from dray.anonymous_volumes import parse_anonymous_key
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -24,6 +25,7 @@ from dray.model import (
     NodeInfo,
     NodeUsage,
     ReachKind,
+    SlotKey,
     TaskUsage,
     WitnessEvidence,
 )
@@ -157,6 +159,11 @@ class _Node:
                 has_lapsed=self.has_lapsed,
                 is_catching_up=self.is_catching_up,
                 engine_away_since_unix_s=self.engine_away_since_unix_s,
+                anonymous_volumes={
+                    SlotKey(volume.project, key.service, key.slot): volume.used_unix_s
+                    for volume in sorted(self.volumes.values(), key=lambda v: v.used_unix_s)
+                    if (key := parse_anonymous_key(volume.key)) is not None
+                },
             )
         return self.seen
 
@@ -593,14 +600,14 @@ class Observations:
         return has_changed
 
     def _apply_volumes(self, node: _Node, message: VolumeReport) -> bool:
-        before = (set(node.volumes), node.has_all_volumes)
+        before = (dict(node.volumes), node.has_all_volumes)
         node.has_all_volumes |= message.is_complete
         if message.is_complete:
             node.volumes = {}
         for name in message.gone:
             node.volumes.pop(name, None)
         node.volumes |= {volume.name: volume for volume in message.volumes}
-        return (set(node.volumes), node.has_all_volumes) != before
+        return (node.volumes, node.has_all_volumes) != before
 
     def _forget_reporter(self, reporter: NodeId) -> None:
         for target in [target for target, by in self._findings.items() if reporter in by]:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dray.compose.checks.engine import only_one
 from dray.model import AffinityTarget, RebalanceMode, ServiceKey, ServiceSpec
 from dray.scheduler.planning.placement.constraints.affinity import named_service
+from dray.scheduler.planning.reconcile import Observed
 from dray.scheduler.planning.rollout import GOING
 from dray.scheduler.store.core.snapshot import Snapshot
 
@@ -14,19 +15,22 @@ __all__ = ["staying"]
 
 
 def staying(
-    snapshot: Snapshot, is_wanted: Callable[[RebalanceMode | None], bool]
+    snapshot: Snapshot, observed: Observed, is_wanted: Callable[[RebalanceMode | None], bool]
 ) -> frozenset[ServiceKey]:
     """Return the services whose tasks stay where they are.
 
     Those stay that do not want to move, that are being updated, of which two tasks cannot run at
-    once (a fixed address, a port of the node), that others have to be beside, and whose disruption
-    budget is 0.
+    once (a fixed address, a port of the node), that others have to be beside, whose disruption
+    budget is 0, and whose anonymous volumes would stay behind.
 
     Args:
         snapshot: The store.
+        observed: The reports of nodes.
         is_wanted: Returns whether a service with this `x-dray.rebalance` may be moved.
     """
-    found: set[ServiceKey] = set()
+    found = {
+        slot.service_key for node in observed.nodes.values() for slot in node.anonymous_volumes
+    }
     for key, record in snapshot.services.items():
         spec = record.spec
         rollout = snapshot.rollouts.get(key)

@@ -53,7 +53,7 @@ def extended(situation: Situation, fleet: NodeColumns, run: MovesRun) -> tuple[M
     if free <= 0:
         return run, False
     snapshot = situation.snapshot
-    stays = staying(snapshot, _may_move(snapshot, run)) | set(run.left_alone)
+    stays = staying(snapshot, situation.observed, _may_move(snapshot, run)) | set(run.left_alone)
     view = fleet.view(_after(snapshot, run.moves), situation.observed)
     is_even = run.goal is RebalanceGoal.EVEN
     budget_moves = min(run.moves_left, PLANNED_MAX) if is_even else run.moves_left

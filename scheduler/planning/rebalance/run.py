@@ -119,7 +119,7 @@ def _looked(situation: Situation, fleet: NodeColumns, record: MovesRecord, cause
     record = replace(record, node_ids=open_nodes(situation))
     if settings.mode is not RebalanceMode.SUGGEST:
         return Advance(record)
-    stays = staying(snapshot, lambda mode: mode is not RebalanceMode.OFF)
+    stays = staying(snapshot, situation.observed, lambda mode: mode is not RebalanceMode.OFF)
     view = fleet.view(snapshot, situation.observed)
     count = len(plan_moves(view, PLANNED_MAX, GOALS[settings.goal], stays).moves)
     if not count:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
+from dray.anonymous_volumes import parse_anonymous_key
 from dray.names import NodeId
 from dray.scheduler.planning.catch import attempted
 from dray.scheduler.planning.reconcile.actions import (
@@ -129,11 +130,13 @@ def _doomed(
         for volume in record.spec.volumes
     }
     own = {volume.name for volume in project.spec.volumes if not volume.external}
-    for node in situation.observed.nodes.values() if templates else ():
+    kept |= {volume.name for volume in project.spec.volumes if volume.external} - own
+    for node in situation.observed.nodes.values():
         own |= {
             volume
             for volume, (owner, key) in node.volume_keys.items()
-            if owner == name and key in templates and could_be(templates[key], volume)
+            if owner == name
+            and (could_be(templates[key], volume) if key in templates else parse_anonymous_key(key))
         }
     return frozenset(own - kept)
 

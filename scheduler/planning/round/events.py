@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import assert_never
 
 from dray.model import EventKind, EventLevel, NodeCondition, SlotKey
@@ -18,6 +18,7 @@ from dray.scheduler.planning.reconcile import (
     MoveTask,
     StopTask,
 )
+from dray.scheduler.planning.round.anonymous_volumes import home_nodes
 from dray.scheduler.planning.round.plan import RoundPlan
 from dray.scheduler.planning.round.steps import Add, Step
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -77,6 +78,7 @@ def condition_events(
 def round_events(round_plan: RoundPlan, done: Iterable[Step]) -> Iterator[EventDraft]:
     """Yield the events of steps that were carried out."""
     snapshot = round_plan.snapshot
+    homes = home_nodes(snapshot, round_plan.observed, round_plan.plan)
     for step in done:
         added = next((edit.node_id for edit in step.edits if isinstance(edit, Add)), None)
         action = step.action
@@ -102,6 +104,20 @@ def round_events(round_plan: RoundPlan, done: Iterable[Step]) -> Iterator[EventD
         yield EventDraft(
             EventKind.TASK, EventLevel.INFO, subject, f"{message}: {reason}", reason, fields
         )
+        nodes = homes.get(action.slot, ())
+        if added is not None and nodes and added != nodes[0]:
+            yield _left_behind(snapshot, action.slot, added, nodes)
+
+
+def _left_behind(
+    snapshot: Snapshot, slot: SlotKey, node_id: NodeId, homes: Sequence[NodeId]
+) -> EventDraft:
+    """Return the warning for a task that starts away from the anonymous volumes of its slot."""
+    subject = _subject(slot)
+    data = "older data in its anonymous volumes" if node_id in homes else "empty anonymous volumes"
+    kept = f"the data on {_name(snapshot, homes[0])} is kept (`dray volume ls`)"
+    message = f"{subject} starts on {_name(snapshot, node_id)} with {data}; {kept}"
+    return EventDraft(EventKind.VOLUME, EventLevel.WARNING, subject, message, "volume left behind")
 
 
 def pending_of(

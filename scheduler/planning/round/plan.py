@@ -20,6 +20,7 @@ from dray.scheduler.planning.reconcile import (
     reconcile,
 )
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
+from dray.scheduler.planning.round.anonymous_volumes import home_nodes, place_at_home
 from dray.scheduler.planning.round.displaced import displaced
 from dray.scheduler.planning.round.needless_room import without_moves
 from dray.scheduler.planning.round.node_columns import NodeColumns, groups_of
@@ -92,9 +93,16 @@ def plan_round(
     placement = PlacementResult()
     if wanted:
         held = TaskIndex(snapshot) if scope is None else scope.held
-        groups = with_leaving(groups_of(snapshot, wanted), plan, held)
         view = fleet.view(snapshot, observed)
-        placement = without_moves(place(view, groups), wanted)
+
+        def place_all(
+            begins: Sequence[CreateTask | MoveTask],
+        ) -> tuple[list[TaskGroup], PlacementResult]:
+            groups = with_leaving(groups_of(snapshot, begins), plan, held)
+            return groups, without_moves(place(view, groups), begins)
+
+        homes = home_nodes(snapshot, observed, plan)
+        groups, placement = place_at_home(wanted, homes, plan, place_all)
         plan, placement = swapped(snapshot, fleet, view, plan, groups, placement, scope)
     actions = (*displaced(snapshot, observed, placement.evictions), *plan.actions)
     steps = steps_of(snapshot, observed, actions, placement, epoch=epoch, now_unix_s=now_unix_s)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import docker.errors
@@ -24,8 +25,11 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.node.agent.agent import Agent
+from dray.node.agent.core.container_request import Work, container_request
 from dray.node.runtime.docker.adapter import DockerRuntime
+from dray.node.runtime.interface import ContainerNetwork
 from tests.lab import BUSYBOX, Host
+from tests.lab.images import Image, image_archive
 from tests.node_agent import CLUSTER, Rig, a_task, an_entry
 
 S = AttemptState
@@ -173,3 +177,45 @@ async def test_volumes_go_with_their_project_when_nothing_needs_them(rig: Rig, h
         agent.removals.ask("shop", ("shop_data", "foreign"))
         await handled(agent)
         assert await asyncio.to_thread(names) == {"foreign"}
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True], ids=["new", "of an earlier release"])
+async def test_anonymous_volumes_stay_with_their_slot(rig: Rig, host: Host, is_upgraded) -> None:
+    """The image's and the file's keep their data through a crash and a stop; no other is left."""
+    image = Image("dray-test/db:1", config={"Volumes": {"/data/": {}}})
+    await asyncio.to_thread(lambda: host.load_images(image_archive([image], rig.folder.parent)))
+    command = ("sh", "-c", f"echo start | tee -a /data/log /own/log; {OBEYS[2]}")
+    mounts = (Mount(MountKind.VOLUME, "", "/own"),)
+    entry = an_entry(image=ImageOptions(image.reference), command=command, mounts=mounts)
+
+    async def wait_for_starts(count: int, number: int, attempt: int = 1):
+        report = await rig.reached(S.RUNNING, number, attempt)
+        container = await asyncio.to_thread(host.docker.containers.get, report.container_id)
+        wait = f"until [ $(cat /data/log /own/log | wc -l) = {2 * count} ]; do sleep 0.02; done"
+        result = await asyncio.to_thread(container.exec_run, ["timeout", "10", "sh", "-c", wait])
+        assert result.exit_code == 0, (count, container.attrs["Mounts"], container.attrs["Args"])
+        return container
+
+    if is_upgraded:
+        work = Work(CLUSTER, "n1", a_task(1), entry, ProjectParts("shop"), 1)
+        request = container_request(work, ContainerNetwork(), mounts=mounts, shared={})
+        runtime = rig.connect()
+        await runtime.start((await runtime.create(request)).container_id)
+        await runtime.close()
+    async with rig.daemon():
+        await rig.assign(a_task(1), entries=(entry,))
+        await asyncio.to_thread((await wait_for_starts(1, 1)).kill)
+        await wait_for_starts(2, 1, attempt=2)
+        await rig.assign(a_task(1, stop=True), entries=(entry,))
+        await rig.reached(S.STOPPED)
+        await rig.assign()
+        await rig.gone(1)
+    async with rig.daemon():
+        await rig.assign(replace(a_task(2), slot=a_task(1).slot), entries=(entry,))
+        await wait_for_starts(3, 2)
+    runtime = rig.connect()
+    stored = (await runtime.storage(with_sizes=False)).volumes
+    await runtime.close()
+    assert sorted((v.project, v.key.partition("@")[2], v.users) for v in stored) == [
+        ("shop", path, ("shop/web.1",)) for path in ("/data", "/own")
+    ]

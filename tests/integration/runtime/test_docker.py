@@ -90,6 +90,31 @@ async def test_anonymous_volumes_go_on_with_the_next_attempt(rig: DockerRig) -> 
         assert found.exit_code == 0
 
 
+async def test_a_labelled_anonymous_volume_outlives_its_container(rig: DockerRig) -> None:
+    """It is listed with the added labels; the volume that stores them never shows."""
+    writes = Program(("sh", "-c", "echo kept >/data/note"), CHILD)
+    reads = Program(("cat", "/data/note"), CHILD)
+    label = ("dray.project", "labelled")
+    async with rig.runtime() as runtime:
+        anonymous = (Mount(MountKind.VOLUME, "", "/data"),)
+        first = await ended(runtime, rig.request(writes, mounts=anonymous))
+        (volume,) = first.volumes
+        assert (volume.target, volume.is_anonymous) == ("/data", True)
+        await runtime.label_volume(volume.name, (("replaced", "yes"),))
+        await runtime.label_volume(volume.name, (label,))
+        await runtime.remove(first.container_id)
+        (listed,) = await runtime.volumes(label)
+        assert (listed.name, "replaced" in dict(listed.labels)) == (volume.name, False)
+        stored = (await runtime.storage(with_sizes=False)).volumes
+        assert [v.name for v in stored if v.project == "labelled"] == [volume.name]
+        by_name = (Mount(MountKind.VOLUME, volume.name, "/data"),)
+        second = await ended(runtime, rig.request(reads, mounts=by_name))
+        assert (second.exit_code, second.volumes[0].is_anonymous) == (0, False)
+        await runtime.remove(second.container_id)
+        assert await runtime.remove_volume(volume.name) is None
+        assert not await runtime.volume_exists(f"{volume.name}.dray-labels")
+
+
 async def test_a_missing_device_is_refused(rig: DockerRig) -> None:
     """A device that the node does not have is named as such."""
     async with rig.runtime() as runtime:

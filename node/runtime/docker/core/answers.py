@@ -9,12 +9,13 @@ from typing import Any, Final, TypeAlias
 
 from dray.model import Health, ResourceLimits, string_map
 from dray.node.runtime.core.last_output import check_failure
-from dray.node.runtime.docker.core.create_request import identity_from_labels
+from dray.node.runtime.docker.core.create_request import LABEL_TASK_VOLUMES, identity_from_labels
 from dray.node.runtime.interface import (
     Container,
     ContainerState,
     ContainerUsage,
     EngineInfo,
+    MountedVolume,
     RuntimeEvent,
     RuntimeEventKind,
     Volume,
@@ -64,6 +65,7 @@ _HEALTH: Final[Mapping[str, Health]] = {
 _UNRUN: Final = re.compile(r"containerd\.sock|(?:: unavailable|ttrpc: closed)(?:: unknown)?$")
 _HEALTH_IN_STATUS: Final = re.compile(r"\((?:health: )?(starting|healthy|unhealthy)\)")
 _TIME: Final = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)")
+_ANONYMOUS: Final = re.compile(r"[0-9a-f]{64}")
 _NANOSECONDS: Final = 1_000_000_000
 _NEVER: Final = "0001-01-01"  # Go's zero time
 
@@ -80,10 +82,11 @@ def container_from_inspect(data: Answer) -> Container:
         doing = ContainerState.CREATED
     is_alive = doing in (ContainerState.RUNNING, ContainerState.PAUSED)
     health, why = _health(state.get("Health") or {})
+    labels = data["Config"].get("Labels") or {}
     return Container(
         container_id=data["Id"],
         name=str(data["Name"]).removeprefix("/"),
-        identity=identity_from_labels(data["Config"].get("Labels") or {}),
+        identity=identity_from_labels(labels),
         state=doing,
         health=health,
         exit_code=state["ExitCode"] if doing is ContainerState.EXITED else None,
@@ -95,6 +98,24 @@ def container_from_inspect(data: Answer) -> Container:
         image_digest=data.get("Image", ""),
         ipv4_address=_address(data),
         check_failure=why,
+        volumes=_volumes(data),
+        has_task_volumes=LABEL_TASK_VOLUMES in labels,
+    )
+
+
+def _volumes(data: Answer) -> tuple[MountedVolume, ...]:
+    """Return a container's writable volumes. One that was requested by name is not anonymous."""
+    host = data.get("HostConfig") or {}
+    named = {mount.get("Source") for mount in host.get("Mounts") or ()}
+    named |= {bind.partition(":")[0] for bind in host.get("Binds") or ()}
+    return tuple(
+        MountedVolume(
+            mount["Destination"],
+            mount["Name"],
+            mount["Name"] not in named and _ANONYMOUS.fullmatch(mount["Name"]) is not None,
+        )
+        for mount in data.get("Mounts") or ()
+        if mount.get("Type") == "volume" and mount.get("RW")
     )
 
 

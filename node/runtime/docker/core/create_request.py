@@ -42,6 +42,7 @@ __all__ = [
     "API_OLDEST",
     "HONOURED_ELSEWHERE",
     "LABEL_CLUSTER_ID",
+    "LABEL_TASK_VOLUMES",
     "ApiVersion",
     "CreateBody",
     "Fields",
@@ -70,6 +71,7 @@ LABEL_ATTEMPT: Final = "dray.attempt"
 LABEL_PROJECT: Final = "dray.project"
 LABEL_SERVICE: Final = "dray.service"
 LABEL_SLOT: Final = "dray.slot"
+LABEL_TASK_VOLUMES: Final = "dray.task-volumes"
 LABELS: Final = frozenset(
     {LABEL_CLUSTER_ID, LABEL_TASK_ID, LABEL_ATTEMPT, LABEL_PROJECT, LABEL_SERVICE, LABEL_SLOT}
 )
@@ -198,10 +200,11 @@ def _given(**fields: Json) -> Fields:
 def _config(request: ContainerRequest, image_entrypoint: Sequence[str]) -> Fields:
     """Return the top level of the body."""
     spec = request.spec
+    marks = {LABEL_TASK_VOLUMES: "true"} if request.has_task_volumes else {}
     body: Fields = {
         "Image": spec.image.reference,
         "Env": _environment(request.environment, spec.environment),
-        "Labels": {**dict(spec.labels), **identity_labels(request.identity)},
+        "Labels": {**dict(spec.labels), **identity_labels(request.identity), **marks},
         "Tty": spec.tty,
         "OpenStdin": spec.stdin_open,
         "StopTimeout": math.ceil(spec.stop_grace_s),

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from dray.node.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
+from dray.node.runtime.docker.core.added_labels import with_added_labels
 from dray.node.runtime.docker.core.answers import Answer, volume_from_list
 from dray.node.runtime.docker.core.create_request import LABEL_PROJECT, LABEL_SERVICE, LABEL_SLOT
 from dray.views import StorageAnswer, StoredImage, StoredVolume
@@ -57,7 +58,7 @@ def storage_from(
             )
             for each in images
         ),
-        tuple(_volume(each, sizes, users[each["Name"]]) for each in volumes),
+        tuple(_volume(each, sizes, users[each["Name"]]) for each in with_added_labels(volumes)),
         None if "BuildCache" not in usage else sum(int(each["Size"]) for each in cache or ()),
     )
 

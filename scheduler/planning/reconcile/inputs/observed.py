@@ -16,6 +16,7 @@ from dray.model import (
     RequestCounts,
     ServiceKey,
     ServiceRevision,
+    SlotKey,
     TaskUsage,
 )
 from dray.names import NodeId, TaskId
@@ -48,6 +49,8 @@ class NodeObservation:
         is_catching_up: It has reconnected, and has not reported its tasks again yet.
         engine_away_since_unix_s: Since when its Docker Engine has not responded, by the leader's
             clock; 0: it responds.
+        anonymous_volumes: The slots that have anonymous volumes on it, with the time of their last
+            use in Unix seconds; 0: no container with them has started yet.
     """
 
     condition: NodeCondition
@@ -66,6 +69,7 @@ class NodeObservation:
     has_lapsed: bool = False
     is_catching_up: bool = False
     engine_away_since_unix_s: float = 0.0
+    anonymous_volumes: Mapping[SlotKey, float] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

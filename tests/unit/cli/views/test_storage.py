@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dray.cli.storage.core import pruned, volumes_named
-from dray.cli.views.storage import DiskView, ImagesView
+from dray.cli.storage.core import pruned, volumes_named, volumes_of
+from dray.cli.views.storage import DiskView, ImagesView, prune_lines
 from dray.images import full_name
 from dray.views import StorageAnswer, StoredImage, StoredVolume
 
@@ -67,3 +67,16 @@ def test_an_image_has_one_row_for_all_nodes() -> None:
     ]
     total = DiskView(nodes).table().rows[-1]
     assert total == ("all", "200 MiB in 3", "20.0 MiB", "0 B in 0 volumes", "0 B")
+
+
+def test_only_unused_anonymous_volumes_are_pruned_and_only_on_request() -> None:
+    """Named volumes stay, and so do those that dray did not create."""
+    left = StoredVolume("a" * 64, project="shop", key="db.1.x7k2mq@/data", size_bytes=MB)
+    used = StoredVolume("b", project="shop", key="db.1.p4r5st@/data", users=("shop/db.1",))
+    others = (StoredVolume("shop_data", project="shop", key="data"), StoredVolume("c" * 64))
+    nodes = {"n1": StorageAnswer(volumes=(left, used, *others))}
+    assert pruned(nodes, (), is_all=True) == []
+    (prune,) = pruned(nodes, (), is_all=False, with_volumes=True)
+    assert (prune.volumes, prune.bytes_min) == ((left,), MB)
+    assert "    shop/db.1.x7k2mq@/data" in prune_lines(prune)
+    assert left in [placed.volume for placed in volumes_of(nodes)]

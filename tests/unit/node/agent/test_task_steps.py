@@ -63,6 +63,10 @@ class TaskContext(PlainNetwork):
         """Return nothing."""
         return None
 
+    def tasks_of(self, slot):
+        """Never called: nothing is created here."""
+        raise AssertionError(slot)
+
     async def may_run(self, work: Work) -> bool:
         """Return that it may: it is no singleton."""
         return not work.entry.singleton

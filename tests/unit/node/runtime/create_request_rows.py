@@ -439,6 +439,12 @@ ROWS = (
         ("HostConfig", "VolumesFrom"),
         ["c1"],
     ),
+    Row(
+        "request.has_task_volumes",
+        {"request_has_task_volumes": True},
+        ("Labels", "dray.task-volumes"),
+        "true",
+    ),
     Row("request.environment", {"request_environment": (("D", "1"),)}, ("Env",), ["D=1"]),
     Row(
         "request.environment",

@@ -17,6 +17,7 @@ from dray.model import (
     PublishMode,
     RebalanceMode,
     ServiceExtensions,
+    SlotKey,
     TaskAssignment,
 )
 from dray.names import RequestId, TaskId
@@ -257,8 +258,13 @@ def test_who_stays() -> None:
         a_service("cache"),
         a_service("slow", dray=ServiceExtensions(unavailable_max=0)),
         a_service("still", dray=ServiceExtensions(rebalance=RebalanceMode.OFF)),
+        a_service("db"),
         a_service("free"),
     ]
     snapshot = a_snapshot(map(a_record, specs))
-    found = staying(snapshot, lambda mode: mode is not RebalanceMode.OFF)
-    assert {key.service for key in found} == {"edge", "web", "cache", "slow", "still"}
+    node = NodeObservation(
+        NodeCondition.READY, 0.0, anonymous_volumes={SlotKey("shop", "db", 1): 0}
+    )
+    observed = Observed({node_id(1): node})
+    found = staying(snapshot, observed, lambda mode: mode is not RebalanceMode.OFF)
+    assert {key.service for key in found} == {"edge", "web", "cache", "slow", "still", "db"}

@@ -143,3 +143,14 @@ def test_a_stale_copy_on_a_node_that_is_away_is_remembered() -> None:
     assert put.verdict == replace(pin, is_made=False, is_removed=True)
     (drop,) = plan_of(removing(pins=(put.verdict,)), having(set(), None)).verdicts
     assert isinstance(drop, ProjectDrop)
+
+
+def test_anonymous_volumes_are_removed_with_their_project() -> None:
+    """Not those of another project, nor one that the file declares as external since."""
+    key = "db.1.x7k2mq@/data"
+    keys = {"own": ("shop", key), "foreign": ("blog", key), "ext": ("shop", key)}
+    observed = having(set(keys), set())
+    first = replace(observed.nodes[node_id(1)], volume_keys=keys)
+    observed = Observed({**observed.nodes, node_id(1): first})
+    assert plan_of(removing(), observed).removals == (VolumeRemoval(node_id(1), "shop", ("own",)),)
+    assert plan_of(removing(with_volumes=False), observed).removals == ()

@@ -30,6 +30,7 @@ from dray.model import (
     ServiceExtensions,
     ServiceKey,
     ServiceRecord,
+    SlotKey,
     StoreRevision,
     TaskAssignment,
     UpdateOrder,
@@ -39,6 +40,7 @@ from dray.model.resources import Gpu
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile import ActionReason, NodeObservation, Observed, StopTask
 from dray.scheduler.planning.reconcile.limits.room_at_most import FEW
+from dray.scheduler.planning.round.events import round_events
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round
 from dray.scheduler.planning.round.transactions import batches_of
@@ -76,6 +78,7 @@ class Leader:
             info = replace(an_info(number), capacity=capacity)
             self.infos[info.node_id] = info
         self.fleet, self.ids = NodeColumns(), CountingIds()
+        self.anonymous_volumes: dict[NodeId, dict[SlotKey, float]] = {}
 
     def ask(self, *records: ServiceRecord) -> None:
         """Ask for services, beside those that there are."""
@@ -128,7 +131,12 @@ class Leader:
             for task in self.tasks()
         }
         nodes = {
-            node_id: NodeObservation(NodeCondition.READY, 0.0, info)
+            node_id: NodeObservation(
+                NodeCondition.READY,
+                0.0,
+                info,
+                anonymous_volumes=self.anonymous_volumes.get(node_id, {}),
+            )
             for node_id, info in self.infos.items()
         }
         planned = plan_round(
@@ -428,3 +436,35 @@ def test_nothing_moves_because_an_engine_is_away() -> None:
     leader.infos[home] = replace(full, engine_labels=())
     leader.settle()
     assert leader.homes("web") == leader.infos.keys() - {home}
+
+
+DB = SlotKey("shop", "db", 1)
+
+
+@pytest.mark.parametrize(("home", "other"), [(1, 2), (2, 3), (3, 1)])
+def test_a_slot_returns_to_its_anonymous_volumes(home, other) -> None:
+    """To those that it used last; also in an update, with no capacity for two tasks."""
+    leader = Leader(3, ROOM)
+    leader.anonymous_volumes = {node_id(home): {DB: 20.0}, node_id(other): {DB: 10.0}}
+    leader.ask(asking("db", 1, 3.0))
+    leader.settle()
+    assert leader.homes("db") == {node_id(home)}
+    leader.ask(a_record(asking("db", 1, 3.5).spec, revision=2))
+    leader.settle()
+    assert [task.service_revision for task in leader.tasks()] == [2]
+    assert leader.homes("db") == {node_id(home)}
+
+
+def test_anonymous_volumes_do_not_pin() -> None:
+    """A task that does not fit beside them starts elsewhere, with a warning."""
+    leader = Leader(2, ROOM)
+    leader.ask(asking("batch", 1, 3.0))
+    leader.settle()
+    (full,) = leader.homes("batch")
+    leader.anonymous_volumes = {full: {DB: 20.0}}
+    leader.ask(asking("db", 1, 3.0))
+    planned = leader.round()
+    assert leader.homes("db") == leader.infos.keys() - {full}
+    _, warning = round_events(planned, planned.steps)
+    name = leader.snapshot.nodes[full].name
+    assert f"with empty anonymous volumes; the data on {name} is kept" in warning.message

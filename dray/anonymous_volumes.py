@@ -1,0 +1,42 @@
+"""The key of an anonymous volume, which says whose data it holds and where it is mounted.
+
+Nodes report it in place of the key under `volumes:`, which never contains an `@`.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+__all__ = ["TASK_ID_LENGTH", "AnonymousKey", "parse_anonymous_key"]
+
+TASK_ID_LENGTH: Final = 6  # characters; enough to tell the volumes of one slot apart
+_KEY: Final = re.compile(r"([^@]+)\.([0-9]+)\.([^.@]+)@(/.*)", re.DOTALL)
+
+
+@dataclass(frozen=True, slots=True)
+class AnonymousKey:
+    """Written as `db.1.x7k2mq@/var/lib/postgresql/data`.
+
+    Attributes:
+        service: Name of the service.
+        slot: Number of the slot.
+        task: Start of the id of the first task that used the volume.
+        target: Path in the container.
+    """
+
+    service: str
+    slot: int
+    task: str
+    target: str
+
+    def __str__(self) -> str:
+        """Return the key as it is stored and shown."""
+        return f"{self.service}.{self.slot}.{self.task}@{self.target}"
+
+
+def parse_anonymous_key(key: str) -> AnonymousKey | None:
+    """Return the parts of a volume's key; None: it is not that of an anonymous volume."""
+    match = _KEY.fullmatch(key)
+    return AnonymousKey(match[1], int(match[2]), match[3], match[4]) if match else None

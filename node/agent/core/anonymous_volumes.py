@@ -1,0 +1,134 @@
+"""Decides which anonymous volumes a slot needs, and which existing ones it inherits. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+import posixpath
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+
+from dray.anonymous_volumes import TASK_ID_LENGTH, AnonymousKey, parse_anonymous_key
+from dray.model import ContainerSpec, Mount, MountKind, string_map
+from dray.node.agent.core.container_request import Work
+from dray.node.core.volumes import (
+    LABEL_VOLUME_CLUSTER,
+    LABEL_VOLUME_KEY,
+    LABEL_VOLUME_PROJECT,
+    LABEL_VOLUME_USED,
+    used_unix_s,
+)
+from dray.node.runtime.interface import (
+    Container,
+    ContainerIdentity,
+    MountedVolume,
+    Volume,
+    VolumeRequest,
+)
+
+__all__ = ["anonymous_targets", "inherited", "labels_after_use", "new_volume", "with_volumes"]
+
+
+def anonymous_targets(
+    spec: ContainerSpec, image_volumes: Iterable[str], files: Iterable[str]
+) -> list[str]:
+    """Return the paths at which a container has a writable anonymous volume.
+
+    Args:
+        spec: The container.
+        image_volumes: The `VOLUME` paths of its image.
+        files: The paths of its configs and secrets.
+    """
+    taken = {posixpath.normpath(path) for path in (*files, *(m.target for m in spec.mounts))}
+    declared = {posixpath.normpath(path) for path in image_volumes if path.startswith("/")}
+    own = {posixpath.normpath(mount.target) for mount in spec.mounts if _is_anonymous(mount)}
+    return sorted(own | (declared - taken))
+
+
+def inherited(work: Work, target: str, volumes: Iterable[Volume]) -> str:
+    """Return the name of the volume that the slot used last at a path; empty: there is none.
+
+    A global service has one task on a node, whatever the number of its slot.
+    """
+    slot = work.task.slot
+    candidates = [
+        volume
+        for volume in volumes
+        if dict(volume.labels).get(LABEL_VOLUME_PROJECT) == slot.project
+        and (key := _key(volume)) is not None
+        and (key.service, key.target) == (slot.service, target)
+        and (key.slot == slot.slot or work.entry.is_global)
+    ]
+    candidates.sort(key=lambda volume: (used_unix_s(volume), volume.created_unix_s))
+    return candidates[-1].name if candidates else ""
+
+
+def new_volume(work: Work, target: str) -> VolumeRequest:
+    """Return the volume to create for a path. A repeated step gets the same name."""
+    slot = work.task.slot
+    labels = {
+        name: value
+        for mount in work.entry.template.container.mounts
+        if mount.volume is not None and posixpath.normpath(mount.target) == target
+        for name, value in mount.volume.labels
+    }
+    digest = hashlib.sha256(f"{work.task.task_id}{target}".encode()).hexdigest()[:12]
+    return VolumeRequest(
+        f"{slot.project}_{slot.service}.{slot.slot}_anonymous-{digest}",
+        labels=string_map(labels | _owner_labels(work.identity, target)),
+    )
+
+
+def with_volumes(mounts: Iterable[Mount], names: Mapping[str, str]) -> tuple[Mount, ...]:
+    """Return the mounts with the volumes in `names`, by path, in place of anonymous ones."""
+    left = dict(names)
+    result = []
+    for mount in mounts:
+        name = left.pop(posixpath.normpath(mount.target), "")
+        if name and _is_anonymous(mount):
+            options = mount.volume and replace(mount.volume, labels=())  # the volume has them
+            result.append(replace(mount, source=name, volume=options))
+        else:
+            result.append(mount)
+    return (*result, *(Mount(MountKind.VOLUME, name, target) for target, name in left.items()))
+
+
+def labels_after_use(
+    container: Container, mount: MountedVolume, known: Volume | None
+) -> dict[str, str] | None:
+    """Return the labels that a container's volume should have; None: it is a named volume.
+
+    Args:
+        container: A container of a task.
+        mount: One of its volumes.
+        known: That volume, if it has the cluster's label.
+    """
+    assert container.identity is not None, container
+    if known is not None and _key(known) is not None:
+        labels = dict(known.labels)
+    elif mount.is_anonymous:  # created by Docker, for a container of an earlier release
+        labels = _owner_labels(container.identity, mount.target)
+    else:
+        return None
+    last_unix_s = max(container.started_unix_s, container.finished_unix_s)
+    if last_unix_s > (used_unix_s(known) if known is not None else 0.0):
+        labels[LABEL_VOLUME_USED] = repr(last_unix_s)
+    return labels
+
+
+def _owner_labels(identity: ContainerIdentity, target: str) -> dict[str, str]:
+    slot = identity.slot
+    key = AnonymousKey(slot.service, slot.slot, identity.task_id[:TASK_ID_LENGTH], target)
+    return {
+        LABEL_VOLUME_CLUSTER: identity.cluster_id,
+        LABEL_VOLUME_PROJECT: slot.project,
+        LABEL_VOLUME_KEY: str(key),
+    }
+
+
+def _key(volume: Volume) -> AnonymousKey | None:
+    return parse_anonymous_key(dict(volume.labels).get(LABEL_VOLUME_KEY, ""))
+
+
+def _is_anonymous(mount: Mount) -> bool:
+    """Return whether a mount is an anonymous volume that can get data; a read-only one cannot."""
+    return mount.kind is MountKind.VOLUME and not mount.source and not mount.read_only

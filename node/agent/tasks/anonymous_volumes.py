@@ -1,0 +1,167 @@
+"""Keeps the anonymous volumes of a slot, and hands them to the slot's next container.
+
+The node creates them as labelled volumes, so Docker does not remove them with a container. Labels
+are the only state: they name the slot, the path, and when a container last started or exited.
+Jobs and standalone Swarm services are left to Docker (`Work.has_task_volumes`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from dray.errors import DrayError
+from dray.model import SlotKey, string_map
+from dray.names import TaskId
+from dray.node.agent.core.anonymous_volumes import (
+    anonymous_targets,
+    inherited,
+    labels_after_use,
+    new_volume,
+)
+from dray.node.agent.core.container_request import Work, attempt_name, container_name
+from dray.node.agent.core.task import TaskState
+from dray.node.agent.tasks.images import TaskImages
+from dray.node.core.volumes import LABEL_VOLUME_CLUSTER
+from dray.node.runtime.interface import Container, Refusal, Refused, Runtime
+from dray.templates.swarm import NO_STACK
+
+__all__ = ["AnonymousVolumes", "TaskVolumes"]
+
+INSPECTED_WITHIN_S: Final = 5.0  # the mounts of a container never change
+STARTED_EMPTY: Final = "its anonymous volumes are new: the previous container still used its own"
+
+
+@dataclass(frozen=True, slots=True)
+class TaskVolumes:
+    """The anonymous volumes of a task: their names by path, and a remark for users."""
+
+    names: Mapping[str, str] = field(default_factory=dict)
+    remark: str = ""
+
+
+class AnonymousVolumes:
+    """The anonymous volumes of the node's tasks."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        images: TaskImages,
+        tasks_of: Callable[[SlotKey], Sequence[TaskState]],
+        changed: Callable[[], None],
+    ) -> None:
+        """Take the node's tasks from `tasks_of`; `changed` is called when a volume has changed."""
+        self._runtime = runtime
+        self._images = images
+        self._tasks_of = tasks_of
+        self._changed = changed
+        self._by_task: dict[TaskId, TaskVolumes] = {}
+        self._lock = asyncio.Lock()  # two tasks of a slot must not choose the same volume
+
+    async def provide(self, work: Work, former: str, files: Iterable[str]) -> TaskVolumes | Refused:
+        """Return the volumes for an attempt's container, creating those that the slot lacks.
+
+        Args:
+            work: The attempt.
+            former: The container of the previous attempt; empty: there is none.
+            files: The paths of its configs and secrets.
+        """
+        if work.has_task_volumes:
+            return TaskVolumes()
+        if former and work.task.task_id not in self._by_task:
+            await self.record_use(work, former)
+        known = self._by_task.get(work.task.task_id)
+        if known is not None and all(
+            [await self._runtime.volume_exists(name) for name in known.names.values()]
+        ):
+            return known
+        spec = work.entry.template.container
+        declared = await self._images.declared_volumes(spec.image)
+        if isinstance(declared, Refused):
+            return declared
+        targets = anonymous_targets(spec, declared, files)
+        if not targets:
+            return self._by_task.setdefault(work.task.task_id, TaskVolumes())
+        async with self._lock:
+            chosen = await self._choose(work, targets)
+            if isinstance(chosen, TaskVolumes):
+                self._by_task[work.task.task_id] = chosen
+            return chosen
+
+    async def _choose(self, work: Work, targets: Sequence[str]) -> TaskVolumes | Refused:
+        """Inherit the slot's volumes, unless another task of the slot may still write to them."""
+        own = await self._runtime.inspect(container_name(work))
+        if own is not None and own.identity == work.identity:  # the step is repeated
+            return TaskVolumes(await self._label(own))
+        others = [s for s in self._tasks_of(work.task.slot) if s.task_id != work.task.task_id]
+        writers = [
+            state
+            for state in others
+            if not state.is_done
+            and (state.container_id or state.attempt > 1 or state.task_id in self._by_task)
+        ]
+        if writers and not any(state.is_wanted for state in writers):
+            text = "waits for the previous container to stop, whose anonymous volumes it gets"
+            return Refused(Refusal.OTHER, text, retryable=True)
+        for state in others:  # an ended task may not have been cleaned up yet
+            for attempt in range(max(1, state.attempt - 2), state.attempt + 1):
+                name = attempt_name(state.task_id, state.slot, attempt)
+                if (container := await self._runtime.inspect(name)) is not None:
+                    await self._label(container)
+        volumes = await self._runtime.volumes((LABEL_VOLUME_CLUSTER, work.cluster_id))
+        names, remark = {}, ""
+        for target in targets:
+            name = inherited(work, target, volumes)
+            if not name or writers:
+                request = new_volume(work, target)
+                if (refused := await self._runtime.ensure_volume(request)) is not None:
+                    return refused
+                self._changed()
+                remark = STARTED_EMPTY if name else remark
+                name = request.name
+            names[target] = name
+        return TaskVolumes(names, remark)
+
+    async def record_use(self, work: Work, container_id: str) -> None:
+        """Label the volumes of a task's container, which an earlier daemon may have created."""
+        known = self._by_task.get(work.task.task_id)
+        if work.has_task_volumes or (known is not None and not known.names):
+            return
+        container = await self._runtime.inspect(container_id, seen_within_s=INSPECTED_WITHIN_S)
+        if container is not None:
+            self._by_task[work.task.task_id] = TaskVolumes(await self.keep(container))
+
+    async def keep(self, container: Container) -> dict[str, str]:
+        """Label a container's anonymous volumes so that they outlive it; return them by path."""
+        async with self._lock:
+            return await self._label(container)
+
+    async def _label(self, container: Container) -> dict[str, str]:
+        identity = container.identity
+        if identity is None or not container.volumes:
+            return {}
+        if container.has_task_volumes or identity.slot.project == NO_STACK:
+            return {}
+        volumes = await self._runtime.volumes((LABEL_VOLUME_CLUSTER, identity.cluster_id))
+        by_name = {volume.name: volume for volume in volumes}
+        names = {}
+        for mount in container.volumes:
+            known = by_name.get(mount.name)
+            labels = labels_after_use(container, mount, known)
+            if labels is None:
+                continue
+            names[mount.target] = mount.name
+            if known is None or labels != dict(known.labels):
+                try:
+                    await self._runtime.label_volume(mount.name, string_map(labels))
+                except DrayError:
+                    if mount.is_anonymous:
+                        raise  # it would be removed with the container; others only lack the time
+                self._changed()
+        return names
+
+    def forget(self, task_id: TaskId) -> None:
+        """Forget a task; its volumes stay."""
+        self._by_task.pop(task_id, None)

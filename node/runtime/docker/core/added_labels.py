@@ -1,0 +1,36 @@
+"""Adds labels to existing volumes, which Docker cannot do. Pure.
+
+They are stored on an empty companion volume, `NAME.dray-labels`. Callers of the runtime see the
+volume with these labels, and never the companion.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from dray.node.runtime.docker.core.answers import Answer
+
+__all__ = ["companion_name", "labelled_name", "with_added_labels"]
+
+_SUFFIX: Final = ".dray-labels"
+
+
+def companion_name(name: str) -> str:
+    """Return the name of the volume that stores the labels added to this one."""
+    return name + _SUFFIX
+
+
+def labelled_name(name: str) -> str:
+    """Return the name of the volume whose companion this is; empty: it is no companion."""
+    return name.removesuffix(_SUFFIX) if name.endswith(_SUFFIX) else ""
+
+
+def with_added_labels(volumes: Iterable[Answer]) -> list[Answer]:
+    """Return the entries of a volume list with the labels of their companions, without those."""
+    labels = {volume["Name"]: (volume, volume.get("Labels") or {}) for volume in volumes}
+    return [
+        {**volume, "Labels": own | labels.get(companion_name(name), (None, {}))[1]}
+        for name, (volume, own) in labels.items()
+        if not labelled_name(name)
+    ]

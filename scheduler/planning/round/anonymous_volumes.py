@@ -1,0 +1,100 @@
+"""Places a slot's next task on the node that has the slot's anonymous volumes, if it fits there.
+
+Unlike a named volume, an anonymous one does not pin: many images declare one for a cache or for
+temporary files, and their services must still fail over and leave a drained node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Final, TypeAlias
+
+from dray.model import SlotKey
+from dray.names import NodeId
+from dray.scheduler.planning.placement import PlacementResult, TaskGroup
+from dray.scheduler.planning.reconcile import (
+    ActionReason,
+    CreateTask,
+    ForgetTask,
+    MoveTask,
+    Observed,
+    Plan,
+)
+from dray.scheduler.store.core.snapshot import Snapshot
+
+__all__ = ["home_nodes", "place_at_home"]
+
+_Begin: TypeAlias = CreateTask | MoveTask
+_Placed: TypeAlias = tuple[list[TaskGroup], PlacementResult]
+
+_IN_PLACE: Final = frozenset(
+    {ActionReason.NEW_SLOT, ActionReason.NEW_REVISION, ActionReason.ROLLED_BACK, ActionReason.ENDED}
+)
+
+
+def home_nodes(snapshot: Snapshot, observed: Observed, plan: Plan) -> dict[SlotKey, list[NodeId]]:
+    """Return the nodes that have anonymous volumes of each slot, the last used first."""
+    copies = sorted(
+        (-used_unix_s, node_id, slot)
+        for node_id, node in observed.nodes.items()
+        if node.anonymous_volumes and node_id in snapshot.nodes
+        for slot, used_unix_s in node.anonymous_volumes.items()
+    )
+    homes: dict[SlotKey, list[NodeId]] = {}
+    for _, node_id, slot in copies:
+        homes.setdefault(slot, []).append(node_id)
+    for action in plan.actions if homes else ():
+        # The end of a task may be known before the time at which it last used its volumes.
+        if isinstance(action, ForgetTask) and action.node_id in homes.get(action.slot, ()):
+            homes[action.slot].remove(action.node_id)
+            homes[action.slot].insert(0, action.node_id)
+    return homes
+
+
+def place_at_home(
+    wanted: Sequence[_Begin],
+    homes: Mapping[SlotKey, Sequence[NodeId]],
+    plan: Plan,
+    place: Callable[[Sequence[_Begin]], _Placed],
+) -> _Placed:
+    """Place new tasks; those that do not fit beside their volumes go to any node.
+
+    Args:
+        wanted: The actions that need a node.
+        homes: The result of `home_nodes`.
+        plan: The plan that they are from.
+        place: Returns the groups and the placement of actions, without changing anything.
+    """
+    at_home = {action.slot: action for action in _at_home(wanted, homes)} if homes else {}
+    groups, placement = place([at_home.get(action.slot, action) for action in wanted])
+    if not at_home:
+        return groups, placement
+    failed = {slot for unplaced in placement.unplaced for slot in unplaced.slots}
+    failed = (failed | {eviction.slot for eviction in placement.evictions}) & at_home.keys()
+    if not failed:
+        return groups, placement
+    # The ended task still takes its capacity in this round. Its removal starts the next one.
+    postponed = failed & {action.slot for action in plan.actions if isinstance(action, ForgetTask)}
+    return place(
+        [
+            action if action.slot in failed else at_home.get(action.slot, action)
+            for action in wanted
+            if action.slot not in postponed
+        ]
+    )
+
+
+def _at_home(
+    wanted: Sequence[_Begin],
+    homes: Mapping[SlotKey, Sequence[NodeId]],
+) -> Iterator[CreateTask]:
+    """Yield the actions that are free to go to their volumes, restricted to that node."""
+    for action in wanted:
+        nodes = homes.get(action.slot)
+        if not nodes or not isinstance(action, CreateTask) or action.reason not in _IN_PLACE:
+            continue
+        if action.pinned_to is not None or action.household is not None:
+            continue
+        if action.among is None or nodes[0] in action.among:
+            yield replace(action, among=frozenset(nodes[:1]))

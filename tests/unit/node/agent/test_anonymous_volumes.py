@@ -1,0 +1,155 @@
+"""Anonymous volumes stay with their slot: the agent on a fake engine."""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from dray.model import AttemptState, Mount, MountKind, ProjectParts, SlotKey, VolumeOptions
+from dray.node.agent.core.anonymous_volumes import anonymous_targets
+from dray.node.agent.core.container_request import Work, container_request
+from dray.node.runtime.fake.adapter import FakeRuntime
+from dray.node.runtime.fake.engine import FakeEngine, FakeProgram
+from dray.node.runtime.interface import ContainerNetwork
+from dray.templates.swarm import NO_STACK
+from tests.node_agent import CLUSTER, IMAGE, Rig, a_task, an_entry
+
+SLOW_TO_STOP = ("slow",)
+NEXT = 2 << 120  # number of a task whose id, and so its container's name, begins differently
+
+
+class Node(Rig):
+    """A node whose only image declares `VOLUME /data`."""
+
+    def __init__(self, directory):
+        seconds = itertools.count(1_700_000_000)
+        programs = {SLOW_TO_STOP: FakeProgram(ignores=frozenset({"SIGTERM"}))}
+        self.engine = FakeEngine(lambda: float(next(seconds)), images=[IMAGE], programs=programs)
+        self.engine.image_volumes[IMAGE] = ("/data",)
+        super().__init__(directory, lambda: FakeRuntime(self.engine))
+
+    async def volumes(self, number, attempt=1):
+        """Wait until a task runs; return the names of its volumes by path."""
+        report = await self.reached(AttemptState.RUNNING, number, attempt)
+        return {m.target: m.name for m in self.engine.containers[report.container_id].volumes}
+
+    async def stop_all(self, *numbers):
+        """Assign nothing, and wait until these tasks are forgotten."""
+        await self.assign()
+        for number in numbers:
+            await self.gone(number)
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Node:
+    """Return a node."""
+    return Node(tmp_path / "node")
+
+
+def in_slot_1(number):
+    """Return a task of the first slot."""
+    return replace(a_task(number), slot=a_task(1).slot)
+
+
+async def test_the_next_task_of_a_slot_inherits_its_volumes(node):
+    """After a stop and a restart of the daemon; another slot has its own."""
+    options = VolumeOptions(nocopy=True, labels=(("backup", "daily"),))
+    entries = (an_entry(mounts=(Mount(MountKind.VOLUME, "", "/cache", volume=options),)),)
+    async with node.daemon():
+        await node.assign(a_task(1), a_task(2), entries=entries)
+        first, second = await node.volumes(1), await node.volumes(2)
+        await node.stop_all(1, 2)
+    assert first.keys() == {"/data", "/cache"}
+    assert not set(first.values()) & set(second.values())
+    assert ("backup", "daily") in node.engine.volume_labels[first["/cache"]]
+    async with node.daemon():
+        await node.assign(in_slot_1(3), entries=entries)
+        assert await node.volumes(3) == first
+    assert len(node.engine.volumes) == 4
+
+
+async def test_a_crash_keeps_the_volumes(node):
+    """The next attempt mounts them by name."""
+    async with node.daemon():
+        await node.assign(a_task(1))
+        before = await node.volumes(1)
+        node.engine.kill(node.engine.containers[node.report(1).container_id], "SIGKILL")
+        assert await node.volumes(1, attempt=2) == before
+
+
+async def test_a_successor_waits_for_a_container_that_is_stopping(node):
+    """A node that returns gets the new task while the old one still writes."""
+    entries = (an_entry(command=SLOW_TO_STOP, stop_grace_s=0.1),)
+    async with node.daemon():
+        await node.assign(a_task(1), entries=entries)
+        before = await node.volumes(1)
+        old = node.engine.containers[node.report(1).container_id]
+        await node.assign(a_task(1, stop=True), in_slot_1(NEXT), entries=entries)
+        assert await node.volumes(NEXT) == before
+        assert not old.is_running
+
+
+@pytest.mark.parametrize(
+    ("survivor", "other"), [(1, NEXT), (NEXT, 1)], ids=["rolled back", "completed"]
+)
+async def test_start_first_never_shares_a_volume(node, survivor, other):
+    """Both volumes are kept, and the slot continues with that of the task that ran last."""
+    async with node.daemon():
+        await node.assign(a_task(1))
+        volumes = {1: await node.volumes(1)}
+        await node.assign(a_task(1), in_slot_1(NEXT))
+        volumes[NEXT] = await node.volumes(NEXT)
+        assert volumes[1] != volumes[NEXT]
+        assert "anonymous volumes are new" in node.report(NEXT).reason
+        await node.assign(in_slot_1(survivor))
+        await node.gone(other)
+        await node.stop_all(survivor)
+        await node.assign(in_slot_1(3))
+        assert await node.volumes(3) == volumes[survivor]
+    assert len(node.engine.volumes) == 2
+
+
+@pytest.mark.parametrize(("project", "is_job"), [("shop", True), (NO_STACK, False)])
+async def test_jobs_and_standalone_services_leave_no_volumes(node, project, is_job):
+    """Their volumes go with the task, although its specification is gone by then."""
+    slot = SlotKey(project, "web", 1)
+    entry = replace(an_entry(is_job=is_job), service=slot.service_key)
+    async with node.daemon():
+        await node.assign(
+            replace(a_task(), slot=slot), entries=(entry,), parts=ProjectParts(project)
+        )
+        assert await node.volumes(1)
+        await node.stop_all(1)
+    assert not node.engine.volumes
+
+
+async def test_the_volumes_of_an_earlier_release_are_adopted(node):
+    """Docker created them, without labels; the container is not replaced."""
+    work = Work(CLUSTER, "n1", a_task(), an_entry(), ProjectParts("shop"), 1)
+    old = node.engine.create(container_request(work, ContainerNetwork(), mounts=(), shared={}))
+    node.engine.start(old)
+    (volume,) = old.volumes
+    async with node.daemon():
+        await node.assign(a_task(1))
+        assert (await node.reached(AttemptState.RUNNING)).container_id == old.container_id
+        node.engine.kill(old, "SIGKILL")
+        assert await node.volumes(1, attempt=2) == {"/data": volume.name}
+        await node.stop_all(1)
+        await node.assign(in_slot_1(2))
+        assert await node.volumes(2) == {"/data": volume.name}
+    assert list(node.engine.volumes) == [volume.name]
+
+
+def test_other_mounts_take_the_place_of_an_image_volume():
+    """Paths are compared as Docker does; a read-only volume gets no data."""
+    mounts = (
+        Mount(MountKind.VOLUME, "named", "/db/"),
+        Mount(MountKind.TMPFS, "", "/run"),
+        Mount(MountKind.VOLUME, "", "/fixed", read_only=True),
+    )
+    spec = an_entry(mounts=mounts).template.container
+    declared = ("/db", "/run/", "/fixed", "/conf", "/logs/")
+    assert anonymous_targets(spec, declared, ["/conf"]) == ["/logs"]
