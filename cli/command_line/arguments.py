@@ -47,7 +47,7 @@ def moment_unix_s(text: str, now_s: float) -> float:
 
     Args:
         text: A duration before now (10m), a Unix time (1700000000), or ISO 8601: a date, perhaps
-            with a time, in the zone of this machine unless it names one.
+            with a time, in the zone of this host unless it names one.
         now_s: The wall clock.
 
     Raises:

@@ -76,10 +76,10 @@ def add_project(
 def named(
     text: str, given: argparse.Namespace, context: Context, *, has_slot: bool = True
 ) -> Named:
-    """Return what `[PROJECT/]SERVICE[.SLOT]` means, or without `has_slot` `[PROJECT/]SERVICE`.
+    """Parse `[PROJECT/]SERVICE[.SLOT]`, or without `has_slot` `[PROJECT/]SERVICE`.
 
     Raises:
-        UsageError: It is malformed, or no project can be told.
+        UsageError: It is malformed, or no project can be determined.
     """
     project, slash, rest = text.rpartition("/")
     service, dot, number = rest.rpartition(".")
@@ -106,7 +106,7 @@ def services_of(
     """Return the project that `[PROJECT/]SERVICE`s are of, and their names.
 
     Raises:
-        UsageError: One is malformed, they are of several projects, or no project can be told.
+        UsageError: One is malformed, they are of several projects, or no project can be determined.
     """
     if not texts:
         return project_of(given, context), []
@@ -121,10 +121,10 @@ def services_of(
 
 
 def project_of(given: argparse.Namespace, context: Context) -> str:
-    """Return the project's name.
+    """Return the project's name from the flags, the environment or the Compose file.
 
     Raises:
-        UsageError: Nothing says which; the hint says how to.
+        UsageError: None of them names a project.
     """
     environment = dict(context.settings.environment)
     name: str = given.project_name or environment.get("COMPOSE_PROJECT_NAME", "")

@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "remove_services", "run"]
 
-PARTIAL_SINCE: Final = 4  # `wire_minor` from which on a part of a project can be changed
+PARTIAL_SINCE: Final = 4  # first `wire_minor` that supports partial applies
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument(
         "services",
         nargs="*",
@@ -112,11 +112,11 @@ async def remove_services(
             "the cluster's schedulers are older than this command", hint="upgrade them first"
         )
     listed = (await client.list_services(project)).services
-    known = {each.record.spec.name: each.record.spec.dray.run for each in listed}
+    known = {service.record.spec.name: service.record.spec.dray.run for service in listed}
     if missing := [name for name in services if name not in known]:
         raise NotFound(f"there is no service {project}/{missing[0]}", hint="see `dray ps`")
     for name in services:
-        if known[name] is not None:  # it goes when it is over
+        if known[name] is not None:  # a one-off run is removed when it stops
             await client.stop_run(project, name, write)
     if removed := [f"services.{name}" for name in services if known[name] is None]:
         await client.apply_project(ProjectSpec(project), write, is_partial=True, removed=removed)

@@ -13,7 +13,7 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     parser.add_argument(
         "scales", nargs="+", metavar="[PROJECT/]SERVICE=REPLICAS", help="the new replica counts"
     )
@@ -35,7 +35,7 @@ async def _scale(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.wait.converged import finish
     from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
 
-    project, replicas = _wanted(given, context)
+    project, replicas = _parse_scales(given, context)
     async with connected(context) as client:
         stopped = [name for name, count in replicas.items() if not count and not given.detach]
         tasks = await list_tasks_to_stop(client, project, stopped)
@@ -45,7 +45,7 @@ async def _scale(given: argparse.Namespace, context: Context) -> ExitCode:
         return status or await confirm_stopped(client, context, tasks)
 
 
-def _wanted(given: argparse.Namespace, context: Context) -> tuple[str, dict[str, int]]:
+def _parse_scales(given: argparse.Namespace, context: Context) -> tuple[str, dict[str, int]]:
     from dray.cli.command_line.targets import named
     from dray.cli.exit_status import UsageError
 
@@ -58,9 +58,9 @@ def _wanted(given: argparse.Namespace, context: Context) -> tuple[str, dict[str,
                 f"{text!r} has no valid number of replicas",
                 hint="write SERVICE=REPLICAS, for example web=3",
             )
-        meant = named(name, given, context, has_slot=False)
-        projects.add(meant.project)
-        replicas[meant.service] = int(number)
+        target = named(name, given, context, has_slot=False)
+        projects.add(target.project)
+        replicas[target.service] = int(number)
     if len(projects) > 1:
         raise UsageError(
             f"services of {len(projects)} projects at once", hint="scale one project at a time"

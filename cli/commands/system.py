@@ -57,9 +57,9 @@ def _usage(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.storage.asking import ask_nodes
     from dray.cli.views.storage import DiskView
 
-    found = ask(context, lambda client: ask_nodes(client, given.nodes, with_sizes=True))
-    context.show(DiskView(found.nodes))
-    for line in found.missing:
+    inventory = ask(context, lambda client: ask_nodes(client, given.nodes, with_sizes=True))
+    context.show(DiskView(inventory.nodes))
+    for line in inventory.missing:
         context.warn(f"warning: {line}")
     return ExitCode.CONVERGED
 
@@ -78,10 +78,10 @@ def _prune(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.text import bytes_text, counted
 
     async def plan(client: Client) -> tuple[list[Prune], tuple[str, ...]]:
-        found = await ask_nodes(client, given.nodes, with_sizes=True)
+        inventory = await ask_nodes(client, given.nodes, with_sizes=True)
         needed = await needed_images(client)
-        prunes = pruned(found.nodes, needed, is_all=given.all, with_volumes=given.volumes)
-        return prunes, found.missing
+        prunes = pruned(inventory.nodes, needed, is_all=given.all, with_volumes=given.volumes)
+        return prunes, inventory.missing
 
     prunes, missing = ask(context, plan)
     for line in missing:
@@ -90,10 +90,10 @@ def _prune(given: argparse.Namespace, context: Context) -> ExitCode:
         more = "" if given.all else "; `--all` includes images with a tag"
         print(f"nothing to remove{more}", file=context.out)
         return ExitCode.CONVERGED
-    for each in prunes:
-        context.out.writelines(f"{line}\n" for line in prune_lines(each))
+    for prune in prunes:
+        context.out.writelines(f"{line}\n" for line in prune_lines(prune))
     context.out.flush()
-    freed = bytes_text(sum(each.bytes_min for each in prunes))
+    freed = bytes_text(sum(prune.bytes_min for prune in prunes))
     where = counted(len(prunes), "node")
     if not given.yes:
         if not sys.stdin.isatty():

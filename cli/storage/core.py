@@ -1,4 +1,4 @@
-"""Sorts what nodes store by name, and decides which images can go. Pure."""
+"""Groups the nodes' images and volumes by name, and selects those that can be pruned. Pure."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ _ANONYMOUS: Final = re.compile(r"[0-9a-f]{64}")
 
 @dataclass(frozen=True, slots=True)
 class PlacedImage:
-    """A name of an image.
+    """One tag of an image, with the nodes that have it.
 
     Attributes:
-        name: It; "<none>": the image has none.
+        name: The tag; "<none>" if the image has none.
         image: The image, as one of the nodes has it.
-        nodes: Names of the nodes that have it.
-        containers: Containers on them that use it, running or not.
-        services: Services whose newest revision asks for it.
+        nodes: The names of the nodes that have it.
+        containers: The number of their containers that use it, running or not.
+        services: The services whose newest revision uses it.
     """
 
     name: str
@@ -60,49 +60,53 @@ class PlacedVolume:
 def images_by_name(
     nodes: Mapping[str, StorageAnswer], wanted: Mapping[str, Iterable[str]] | None = None
 ) -> list[PlacedImage]:
-    """Return each name of an image once, whatever nodes have it.
+    """Return each image tag once, merged across the nodes.
 
     Args:
-        nodes: What they store.
-        wanted: The images that services ask for, by the service.
+        nodes: Each node's storage.
+        wanted: The image references of each service.
     """
-    places: dict[tuple[str, str], list[tuple[str, StoredImage]]] = {}
+    copies_by_tag: dict[tuple[str, str], list[tuple[str, StoredImage]]] = {}
     for node, storage in nodes.items():
         for image in storage.images:
             for name in image.tags or (NAMELESS,):
-                places.setdefault((name, image.image_id), []).append((node, image))
-    asked: dict[str, list[str]] = {}
+                copies_by_tag.setdefault((name, image.image_id), []).append((node, image))
+    services_by_image: dict[str, list[str]] = {}
     for service, names in (wanted or {}).items():
         for name in (*names, *map(copy_reference, names)):
-            asked.setdefault(full_name(name), []).append(service)
-    found = []
-    for (name, _), those in sorted(places.items()):
-        image = those[0][1]
-        names = {full_name(each) for each in (name, *image.digests)}
-        services = sorted({service for each in names for service in asked.get(each, ())})
-        containers = sum(each.containers for _, each in those)
-        on = tuple(node for node, _ in those)
-        found.append(PlacedImage(name, image, on, containers, tuple(services)))
-    return found
+            services_by_image.setdefault(full_name(name), []).append(service)
+    placed = []
+    for (name, _), copies in sorted(copies_by_tag.items()):
+        image = copies[0][1]
+        names = {full_name(reference) for reference in (name, *image.digests)}
+        services = sorted(
+            {service for reference in names for service in services_by_image.get(reference, ())}
+        )
+        containers = sum(copy.containers for _, copy in copies)
+        node_names = tuple(node for node, _ in copies)
+        placed.append(PlacedImage(name, image, node_names, containers, tuple(services)))
+    return placed
 
 
 def volumes_of(
     nodes: Mapping[str, StorageAnswer], project: str = "", *, is_all: bool = False
 ) -> list[PlacedVolume]:
-    """Return the volumes of nodes, those of projects first.
+    """Return the nodes' volumes, those of projects first.
 
     Args:
-        nodes: What they store.
-        project: Only those of this project; empty: of all, and those that have none.
-        is_all: Also those that nobody has given a name.
+        nodes: Each node's storage.
+        project: Only this project's; empty for all, including those without a project.
+        is_all: Include anonymous volumes.
     """
-    found = [
+    placed = [
         PlacedVolume(node, volume)
         for node, storage in nodes.items()
         for volume in storage.volumes
         if project in ("", volume.project) and (is_all or not is_anonymous(volume))
     ]
-    return sorted(found, key=lambda it: (not it.volume.project, shown_name(it.volume), it.node))
+    return sorted(
+        placed, key=lambda item: (not item.volume.project, shown_name(item.volume), item.node)
+    )
 
 
 def is_anonymous(volume: StoredVolume) -> bool:
@@ -111,28 +115,28 @@ def is_anonymous(volume: StoredVolume) -> bool:
 
 
 def shown_name(volume: StoredVolume) -> str:
-    """Return what a volume is called: PROJECT/KEY, or Docker's name of one that is not dray's."""
+    """Return a volume's display name: PROJECT/KEY, or Docker's name if it is not dray's."""
     return f"{volume.project}/{volume.key}" if volume.project else volume.name
 
 
 def volumes_named(name: str, nodes: Mapping[str, StorageAnswer]) -> list[tuple[str, StoredVolume]]:
-    """Return the volumes with a name of either kind, each with its node."""
+    """Return the volumes with this display name or Docker name, each with its node."""
     return [
         (node, volume)
-        for node, found in nodes.items()
-        for volume in found.volumes
+        for node, storage in nodes.items()
+        for volume in storage.volumes
         if name in (volume.name, shown_name(volume))
     ]
 
 
 @dataclass(frozen=True, slots=True)
 class Prune:
-    """What can go from one node.
+    """The items to prune from one node.
 
     Attributes:
-        node: The node.
-        images: Images that nothing needs.
-        cache_bytes: What is kept for builds.
+        node: The node's name.
+        images: The unused images.
+        cache_bytes: The size of the build cache.
         volumes: Anonymous volumes of projects that no container mounts.
     """
 
@@ -143,15 +147,17 @@ class Prune:
 
     @property
     def bytes_min(self) -> int:
-        """Bytes that become free at least: layers that several images have may go as well."""
-        own = (each.size_bytes - (each.shared_bytes or 0) for each in self.images)
-        return sum(own) + self.cache_bytes + sum(v.size_bytes or 0 for v in self.volumes)
+        """The minimum number of bytes freed; shared layers may be freed as well."""
+        unshared = (image.size_bytes - (image.shared_bytes or 0) for image in self.images)
+        return sum(unshared) + self.cache_bytes + sum(v.size_bytes or 0 for v in self.volumes)
 
     @property
     def names(self) -> tuple[str, ...]:
-        """What the engine is told to remove: every name of an image, or the id without one."""
+        """The references to remove: every name of each image, or its id if it has none."""
         return tuple(
-            name for each in self.images for name in (each.tags or each.digests or (each.image_id,))
+            name
+            for image in self.images
+            for name in (image.tags or image.digests or (image.image_id,))
         )
 
 
@@ -162,23 +168,23 @@ def pruned(
     is_all: bool,
     with_volumes: bool = False,
 ) -> list[Prune]:
-    """Return what can go from each node that has something to lose.
+    """Return the items to prune from each node that has any.
 
-    Images of containers stay, also of those that have ended.
+    Images that containers use are kept, even if the containers have exited.
 
     Args:
-        nodes: What they store.
-        needed: Names of images that services need, or may go back to.
-        is_all: Also images that have a tag.
-        with_volumes: Also anonymous volumes that dray has kept, and that no container mounts.
+        nodes: Each node's storage.
+        needed: The images that services use or may roll back to.
+        is_all: Include tagged images.
+        with_volumes: Include anonymous volumes that dray has kept and no container mounts.
     """
-    kept = {full_name(each) for each in needed}
-    found = []
+    kept = {full_name(reference) for reference in needed}
+    prunes = []
     for node, storage in nodes.items():
         images = tuple(
-            each
-            for each in storage.images
-            if not each.containers and (is_all or not each.tags) and not _is_kept(each, kept)
+            image
+            for image in storage.images
+            if not image.containers and (is_all or not image.tags) and not _is_kept(image, kept)
         )
         volumes = tuple(
             volume
@@ -186,9 +192,9 @@ def pruned(
             if with_volumes and not volume.users and parse_anonymous_key(volume.key)
         )
         if images or volumes or storage.build_cache_bytes:
-            found.append(Prune(node, images, storage.build_cache_bytes or 0, volumes))
-    return found
+            prunes.append(Prune(node, images, storage.build_cache_bytes or 0, volumes))
+    return prunes
 
 
 def _is_kept(image: StoredImage, kept: Collection[str]) -> bool:
-    return any(full_name(each) in kept for each in (*image.tags, *image.digests))
+    return any(full_name(reference) in kept for reference in (*image.tags, *image.digests))

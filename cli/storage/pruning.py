@@ -1,4 +1,4 @@
-"""Removes images that nothing needs, and what builds keep."""
+"""Removes unused images, build caches and anonymous volumes from nodes."""
 
 from __future__ import annotations
 
@@ -22,42 +22,42 @@ AT_ONCE: Final = 16  # services whose revisions are asked for, and nodes that re
 async def needed_images(client: Client) -> frozenset[str]:
     """Return the images of all services and of the revisions that they can go back to."""
     services = (await client.list_services()).services
-    turns = asyncio.Semaphore(AT_ONCE)
+    semaphore = asyncio.Semaphore(AT_ONCE)
 
     async def of(project: str, service: str) -> list[str]:
-        async with turns:
+        async with semaphore:
             try:
-                found = (await client.list_revisions(project, service)).revisions
+                revisions = (await client.list_revisions(project, service)).revisions
             except NotFound:  # it was removed meanwhile
                 return []
-        references = [record.spec.pinned_image.reference for record in found]
+        references = [record.spec.pinned_image.reference for record in revisions]
         return [*references, *map(copy_reference, references)]
 
     names = await asyncio.gather(
-        *(of(each.record.project, each.record.spec.name) for each in services)
+        *(of(service.record.project, service.record.spec.name) for service in services)
     )
-    return frozenset(name for each in names for name in each)
+    return frozenset(name for references in names for name in references)
 
 
 async def remove_unused(client: Client, prunes: Sequence[Prune]) -> list[str]:
-    """Remove what was shown; return what stays, and why."""
-    turns = asyncio.Semaphore(AT_ONCE)
+    """Remove the planned items; return a message for each that could not be removed."""
+    semaphore = asyncio.Semaphore(AT_ONCE)
     problems: list[str] = []
 
     async def on(prune: Prune) -> None:
         volumes = tuple(volume.name for volume in prune.volumes)
         removal = StorageRemoval(prune.names, volumes=volumes, build_cache=prune.cache_bytes > 0)
-        async with turns:
+        async with semaphore:
             try:
-                done = [each async for each in client.remove_storage(prune.node, removal)]
-                stays = [each for each in done if each.problem]
+                done = [result async for result in client.remove_storage(prune.node, removal)]
+                failed = [result for result in done if result.problem]
                 problems.extend(
-                    f"{prune.node}: {each.name} stays: {each.problem}" for each in stays
+                    f"{prune.node}: {result.name} stays: {result.problem}" for result in failed
                 )
             except DrayError as error:
                 problems.append(f"{prune.node}: {error}")
 
     async with asyncio.TaskGroup() as group:
-        for each in prunes:
-            group.create_task(on(each))
+        for plan in prunes:
+            group.create_task(on(plan))
     return problems

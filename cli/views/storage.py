@@ -1,4 +1,4 @@
-"""Views of what the engines of nodes store."""
+"""Formats the images, volumes and disk usage of nodes."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ class ImagesView:
         """Return one row for each name of an image, whatever nodes have it."""
         rows = [
             (
-                each.name if each.image.tags else _untagged_name(each.image),
-                each.image.image_id.removeprefix("sha256:")[:ID_SHOWN],
-                bytes_text(each.image.size_bytes),
-                age(each.image.created_unix_s, self.now_s),
-                _nodes_text(each.nodes, len(self.nodes)),
-                str(each.containers or ""),
+                placed.name if placed.image.tags else _untagged_name(placed.image),
+                placed.image.image_id.removeprefix("sha256:")[:ID_SHOWN],
+                bytes_text(placed.image.size_bytes),
+                age(placed.image.created_unix_s, self.now_s),
+                _nodes_text(placed.nodes, len(self.nodes)),
+                str(placed.containers or ""),
             )
-            for each in images_by_name(self.nodes)
+            for placed in images_by_name(self.nodes)
         ]
         return Table(
             ("IMAGE", "ID", "SIZE", "BUILT", "NODES", "CONTAINERS"),
@@ -49,19 +49,19 @@ class ImagesView:
         )
 
     def plain(self) -> object:
-        """Return one object an image and node."""
+        """Return one object per image and node."""
         return [
             {
                 "node": node,
-                "id": each.image_id,
-                "tags": list(each.tags),
-                "digests": list(each.digests),
-                "size_bytes": each.size_bytes,
-                "created": instant(each.created_unix_s),
-                "containers": each.containers,
+                "id": image.image_id,
+                "tags": list(image.tags),
+                "digests": list(image.digests),
+                "size_bytes": image.size_bytes,
+                "created": instant(image.created_unix_s),
+                "containers": image.containers,
             }
             for node, storage in self.nodes.items()
-            for each in storage.images
+            for image in storage.images
         ]
 
 
@@ -84,17 +84,17 @@ class VolumesView:
     now_s: float
 
     def table(self) -> Table:
-        """Return one row a volume."""
+        """Return one row per volume."""
         rows = tuple(
             (
-                shown_name(each.volume),
-                each.node,
-                "" if each.volume.size_bytes is None else bytes_text(each.volume.size_bytes),
-                age(each.volume.created_unix_s, self.now_s),
-                each.volume.driver,
-                ", ".join((*each.volume.users, *_stale_note(each.volume))),
+                shown_name(placed.volume),
+                placed.node,
+                "" if placed.volume.size_bytes is None else bytes_text(placed.volume.size_bytes),
+                age(placed.volume.created_unix_s, self.now_s),
+                placed.volume.driver,
+                ", ".join((*placed.volume.users, *_stale_note(placed.volume))),
             )
-            for each in self.found
+            for placed in self.found
         )
         return Table(
             ("VOLUME", "NODE", "SIZE", "AGE", "DRIVER", "USED BY"),
@@ -104,21 +104,21 @@ class VolumesView:
         )
 
     def plain(self) -> object:
-        """Return one object a volume."""
+        """Return one object per volume."""
         return [
             {
-                "node": each.node,
-                "name": each.volume.name,
-                "project": each.volume.project,
-                "key": each.volume.key,
-                "driver": each.volume.driver,
-                "created": instant(each.volume.created_unix_s),
-                "size_bytes": each.volume.size_bytes,
-                "used_by": list(each.volume.users),
-                "generation": each.volume.generation,
-                "is_stale": each.volume.is_stale,
+                "node": placed.node,
+                "name": placed.volume.name,
+                "project": placed.volume.project,
+                "key": placed.volume.key,
+                "driver": placed.volume.driver,
+                "created": instant(placed.volume.created_unix_s),
+                "size_bytes": placed.volume.size_bytes,
+                "used_by": list(placed.volume.users),
+                "generation": placed.volume.generation,
+                "is_stale": placed.volume.is_stale,
             }
-            for each in self.found
+            for placed in self.found
         ]
 
 
@@ -128,7 +128,7 @@ def _stale_note(volume: StoredVolume) -> tuple[str, ...]:
 
 
 def prune_lines(prune: Prune) -> list[str]:
-    """Return what goes from a node, for the person who is asked."""
+    """List what would be pruned from a node, for the confirmation prompt."""
     lines = [f"{prune.node}: {counted(len(prune.images), 'image')}"]
     if prune.cache_bytes:
         lines[0] += f", {bytes_text(prune.cache_bytes)} of build cache"
@@ -144,19 +144,19 @@ def prune_lines(prune: Prune) -> list[str]:
 
 @dataclass(frozen=True, slots=True)
 class DiskView:
-    """What takes room on each node."""
+    """The disk usage of each node."""
 
     nodes: Mapping[str, StorageAnswer]
 
     def table(self) -> Table:
-        """Return one row a node, and the sum."""
-        rows = [(node, *_amounts([storage])) for node, storage in self.nodes.items()]
+        """Return one row per node, and the sum."""
+        rows = [(node, *_usage_cells([storage])) for node, storage in self.nodes.items()]
         if len(rows) > 1:
-            rows.append(("all", *_amounts(list(self.nodes.values()))))
+            rows.append(("all", *_usage_cells(list(self.nodes.values()))))
         return Table(("NODE", "IMAGES", "UNUSED IMAGES", "VOLUMES", "BUILD CACHE"), tuple(rows))
 
     def plain(self) -> object:
-        """Return one object a node; sizes are bytes."""
+        """Return one object per node; sizes are bytes."""
         return [
             {
                 "node": node,
@@ -164,32 +164,32 @@ class DiskView:
                 "images_bytes": _images_bytes(storage),
                 "unused_images_bytes": _unused_bytes(storage),
                 "volumes": len(storage.volumes),
-                "volumes_bytes": sum(each.size_bytes or 0 for each in storage.volumes),
+                "volumes_bytes": sum(volume.size_bytes or 0 for volume in storage.volumes),
                 "build_cache_bytes": storage.build_cache_bytes,
             }
             for node, storage in self.nodes.items()
         ]
 
 
-def _amounts(found: Sequence[StorageAnswer]) -> tuple[str, ...]:
-    images = sum(len(each.images) for each in found)
-    volumes = sum(len(each.volumes) for each in found)
-    known = [volume.size_bytes for each in found for volume in each.volumes]
-    size = bytes_text(sum(each or 0 for each in known))
+def _usage_cells(storages: Sequence[StorageAnswer]) -> tuple[str, ...]:
+    images = sum(len(storage.images) for storage in storages)
+    volumes = sum(len(storage.volumes) for storage in storages)
+    sizes = [volume.size_bytes for storage in storages for volume in storage.volumes]
+    size = bytes_text(sum(size_bytes or 0 for size_bytes in sizes))
     return (
-        f"{bytes_text(sum(map(_images_bytes, found)))} in {images}",
-        bytes_text(sum(map(_unused_bytes, found))),
-        f"{size if None not in known else 'unknown'} in {counted(volumes, 'volume')}",
-        bytes_text(sum(each.build_cache_bytes or 0 for each in found)),
+        f"{bytes_text(sum(map(_images_bytes, storages)))} in {images}",
+        bytes_text(sum(map(_unused_bytes, storages))),
+        f"{size if None not in sizes else 'unknown'} in {counted(volumes, 'volume')}",
+        bytes_text(sum(storage.build_cache_bytes or 0 for storage in storages)),
     )
 
 
 def _images_bytes(storage: StorageAnswer) -> int:
-    """Return what images take, with a layer that several have counted about once."""
-    own = sum(each.size_bytes - (each.shared_bytes or 0) for each in storage.images)
-    return own + max((each.shared_bytes or 0 for each in storage.images), default=0)
+    """Estimate the size of a node's images, counting shared layers about once."""
+    unshared = sum(image.size_bytes - (image.shared_bytes or 0) for image in storage.images)
+    return unshared + max((image.shared_bytes or 0 for image in storage.images), default=0)
 
 
 def _unused_bytes(storage: StorageAnswer) -> int:
-    unused = (each for each in storage.images if not each.containers)
-    return sum(each.size_bytes - (each.shared_bytes or 0) for each in unused)
+    unused = (image for image in storage.images if not image.containers)
+    return sum(image.size_bytes - (image.shared_bytes or 0) for image in unused)

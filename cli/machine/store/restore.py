@@ -52,7 +52,7 @@ class Restored:
 def restore(
     file: Path, secret: Secret, layout: Layout, *, name: str, address: str, now_unix_s: float
 ) -> Restored:
-    """Write keys, certificate, settings and data of this machine's etcd from a backup.
+    """Write keys, certificate, settings and data of this host's etcd from a backup.
 
     It becomes the only server of its cluster, with the next generation: nodes follow it whatever
     they have seen since the backup. Its daemons are not started.
@@ -60,13 +60,13 @@ def restore(
     Args:
         file: The backup.
         secret: Opens it: the passphrase, or keys.
-        layout: The machine's paths.
-        name: The machine's name among etcd's servers.
-        address: IP address at which the others find it.
+        layout: The host's paths.
+        name: The host's etcd member name.
+        address: Its advertised IP address.
         now_unix_s: Wall clock.
 
     Raises:
-        InvalidRequest: The file is no backup, is damaged, or was sealed with another secret.
+        InvalidRequest: The file is no backup, is damaged, or was encrypted with another secret.
         FailedPrecondition: etcd runs here, or a program is missing.
         OSError: The disk is full, or the file cannot be read.
     """
@@ -170,8 +170,8 @@ def restore_data(
     Args:
         snapshot: The snapshot, or the database of an etcd that does not run.
         layout: Paths of the data.
-        name: The machine's name among etcd's servers.
-        address: IP address at which the others find it.
+        name: The host's etcd member name.
+        address: Its advertised IP address.
         has_digest: Snapshots end with a digest, databases do not.
 
     Raises:
