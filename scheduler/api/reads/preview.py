@@ -1,8 +1,8 @@
-"""Plans what the leader would do if the store had certain contents, without doing it.
+"""Computes dry-run plans: what the leader would do with a given snapshot, without committing it.
 
-It runs the same pure functions as the leader's round: reconcile, then place. One plan is made at a
-time, in a thread, since a large cluster takes longer than the event loop can wait. A question about
-one service plans its project alone. A project that cannot be planned is named; the others are
+It runs the same pure functions as the leader's round: reconcile, then place. Plans run one at a
+time, in a thread, since a large cluster would block the event loop for too long. A query about one
+service plans only its project. A project that cannot be planned is reported; the others are still
 planned.
 """
 
@@ -48,24 +48,26 @@ __all__ = ["Planned", "Previews", "cut"]
 
 @dataclass(frozen=True, slots=True)
 class Planned:
-    """What the leader would do, the slots without room, and warnings for the user."""
+    """The leader's planned actions, the slots that do not fit, and warnings for the user."""
 
     actions: tuple[PlannedAction, ...] = ()
     unplaced: tuple[PendingExplanation, ...] = ()
     warnings: tuple[str, ...] = ()
 
 
-_NOBODY = Planned(warnings=("there is no leader to plan with, so its actions are not known",))
+_NO_LEADER_PREVIEW = Planned(
+    warnings=("there is no leader to plan with, so its actions are not known",)
+)
 
 
 class Previews:
-    """Makes plans that are not carried out."""
+    """Computes plans that are not committed."""
 
     def __init__(self, environment: Environment) -> None:
         """Take time and ids from the environment."""
         self._environment = environment
         self._fleet = NodeColumns(environment.rules)
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def of(
         self, memory: LeaderMemory | None, after: Snapshot, only: ServiceKey | None = None
@@ -78,15 +80,15 @@ class Previews:
             only: Leave out what is about other services.
         """
         if memory is None:
-            return _NOBODY
-        async with self._turn:
-            return await asyncio.to_thread(self._planned, memory, after, only)
+            return _NO_LEADER_PREVIEW
+        async with self._lock:
+            return await asyncio.to_thread(self._plan_preview, memory, after, only)
 
     async def moves(
         self, memory: LeaderMemory, snapshot: Snapshot, goal: RebalanceGoal, moves_max: int
     ) -> PlanRebalanceResponse:
         """Return the few moves that would do most for a goal; nothing is changed."""
-        async with self._turn:
+        async with self._lock:
             return await asyncio.to_thread(self._moves, memory, snapshot, goal, moves_max)
 
     def _moves(
@@ -111,7 +113,9 @@ class Previews:
         freed = sorted(names.get(node_id, "") for node_id in plan.emptied)
         return PlanRebalanceResponse(moves=actions, freed_nodes=tuple(freed))
 
-    def _planned(self, memory: LeaderMemory, after: Snapshot, only: ServiceKey | None) -> Planned:
+    def _plan_preview(
+        self, memory: LeaderMemory, after: Snapshot, only: ServiceKey | None
+    ) -> Planned:
         observed, held = memory.observed, _index(memory, after)
         services = after.services.keys() | set(held)
         if only is not None:
@@ -134,7 +138,9 @@ class Previews:
         planned, _ = planned_in_parts(part, after, Scope(held, frozenset(services)))
         unplaced = planned.placement.unplaced
         nodes: dict[SlotKey, tuple[NodeRefusal, ...]] = {}
-        if only is not None and any(each.slots[0].service_key == only for each in unplaced):
+        if only is not None and any(
+            group_refusal.slots[0].service_key == only for group_refusal in unplaced
+        ):
             wanted = [
                 action
                 for action in planned.plan.actions
@@ -147,9 +153,9 @@ class Previews:
         return Planned(
             _actions(after, planned.plan, planned.placement, only),
             tuple(
-                _explanation(each, nodes.get(each.slots[0], ()))
-                for each in unplaced
-                if only is None or each.slots[0].service_key == only
+                _explanation(group_refusal, nodes.get(group_refusal.slots[0], ()))
+                for group_refusal in unplaced
+                if only is None or group_refusal.slots[0].service_key == only
             ),
             _warnings(planned.plan, only),
         )
@@ -164,14 +170,14 @@ def _index(memory: LeaderMemory, after: Snapshot) -> TaskIndex:
 
 def _slots_by_node(snapshot: Snapshot) -> dict[tuple[NodeId, ServiceKey], list[SlotKey]]:
     """Return the slots of each service on each node, the highest first."""
-    found: dict[tuple[NodeId, ServiceKey], list[SlotKey]] = {}
+    by_node: dict[tuple[NodeId, ServiceKey], list[SlotKey]] = {}
     for node_id, assignment in snapshot.assignments.items():
         for task in assignment.tasks:
             if not task.stop:
-                found.setdefault((node_id, task.slot.service_key), []).append(task.slot)
-    for slots in found.values():
+                by_node.setdefault((node_id, task.slot.service_key), []).append(task.slot)
+    for slots in by_node.values():
         slots.sort(reverse=True)
-    return found
+    return by_node
 
 
 def _actions(
@@ -179,20 +185,20 @@ def _actions(
 ) -> tuple[PlannedAction, ...]:
     names = {node_id: record.name for node_id, record in snapshot.nodes.items()}
     goes_to: dict[SlotKey, str] = {
-        each.slot: names.get(each.node_id, "") for each in placement.placed
+        placed.slot: names.get(placed.node_id, "") for placed in placement.placed
     }
     return tuple(
-        told
+        planned
         for action in plan.actions
         if only is None or action.slot.service_key == only
-        if (told := _told(action, names, goes_to)) is not None
+        if (planned := _planned_action(action, names, goes_to)) is not None
     )
 
 
-def _told(
+def _planned_action(
     action: Action, names: dict[NodeId, str], goes_to: dict[SlotKey, str]
 ) -> PlannedAction | None:
-    """Return an action as replies have it; None for one that only cleans up."""
+    """Return the API's view of an action; None for one that only cleans up."""
     reason = action.reason.value
     match action:
         case CreateTask(slot):
@@ -223,7 +229,7 @@ def _explanation(unplaced: Unplaced, nodes: tuple[NodeRefusal, ...]) -> PendingE
 
 
 def cut(pending: PendingExplanation) -> PendingExplanation:
-    """Return an explanation with as many slots as a message may list; it says how many lack."""
+    """Truncate an explanation's slots to the message limit, and note how many are omitted."""
     more = len(pending.slots) - LIST_ITEMS_MAX
     if more <= 0:
         return pending

@@ -1,4 +1,4 @@
-"""Says which services are not moved to even out the nodes, beside those with local data."""
+"""Lists the services that rebalancing must not move, besides those with local data."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def staying(
         observed: The reports of nodes.
         is_wanted: Returns whether a service with this `x-dray.rebalance` may be moved.
     """
-    found = {
+    unmovable = {
         slot.service_key for node in observed.nodes.values() for slot in node.anonymous_volumes
     }
     for key, record in snapshot.services.items():
@@ -37,14 +37,14 @@ def staying(
         is_updated = rollout is not None and rollout.state in GOING
         has_budget = spec.dray.unavailable_max != 0
         if is_updated or not has_budget or not is_wanted(spec.dray.rebalance) or only_one(spec):
-            found.add(key)
-        if neighbours := _neighbours(key, spec):
-            found |= {key, *neighbours}
-    return frozenset(found)
+            unmovable.add(key)
+        if neighbours := _colocated_services(key, spec):
+            unmovable |= {key, *neighbours}
+    return frozenset(unmovable)
 
 
-def _neighbours(key: ServiceKey, spec: ServiceSpec) -> list[ServiceKey]:
-    """Return the services that one must run beside."""
+def _colocated_services(key: ServiceKey, spec: ServiceSpec) -> list[ServiceKey]:
+    """Return the services that a service must share a node with."""
     names = [
         rule.key
         for rule in spec.dray.affinities

@@ -1,7 +1,7 @@
-"""Chooses the moves that begin next: a few at a time, within each service's disruption budget.
+"""Chooses the next rebalancing moves: a few at a time, within each service's disruption budget.
 
-They are planned from the cluster as it will be when those under way are done. So each is still
-worth it when it begins, whatever has changed since the first one.
+They are planned from the cluster as it will be when the moves in progress are done. So each is
+still worthwhile when it starts, whatever has changed since the run began.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from dray.views import RebalanceGoal
 __all__ = ["AT_ONCE", "GOALS", "extended", "tasks_of"]
 
 AT_ONCE: Final = 8
-"""Tasks on the move at any time."""
+"""The maximum number of moves in progress."""
 
 PLANNED_MAX: Final = 4 * AT_ONCE
 """Moves that are planned to choose from: some have to wait for a budget."""
 
-_PART: Final = 4
-"""Of a service without a budget a quarter moves at a time: the new tasks run before the old end."""
+_DEFAULT_BUDGET_DIVISOR: Final = 4
+"""Without a budget, a quarter of a service's tasks move at a time; moves are start-first."""
 
 GOALS: Final = {
     RebalanceGoal.EVEN: MoveGoal.REBALANCE,
@@ -54,21 +54,23 @@ def extended(situation: Situation, fleet: NodeColumns, run: MovesRun) -> tuple[M
         return run, False
     snapshot = situation.snapshot
     stays = staying(snapshot, situation.observed, _may_move(snapshot, run)) | set(run.left_alone)
-    view = fleet.view(_after(snapshot, run.moves), situation.observed)
+    view = fleet.view(_snapshot_after_moves(snapshot, run.moves), situation.observed)
     is_even = run.goal is RebalanceGoal.EVEN
     budget_moves = min(run.moves_left, PLANNED_MAX) if is_even else run.moves_left
     planned: Sequence[Move] = plan_moves(view, budget_moves, GOALS[run.goal], stays).moves
     if not is_even:  # one node after the other becomes empty
         sizes = Counter(move.from_node for move in planned)
-        planned = sorted(planned, key=lambda each: (sizes[each.from_node], each.from_node))
+        planned = sorted(
+            planned, key=lambda candidate: (sizes[candidate.from_node], candidate.from_node)
+        )
     chosen: list[TaskMove] = []
     disturbed: dict[ServiceKey, frozenset[SlotKey]] = {}
     for move in planned:
         if len(chosen) == free:
             break
-        if move.service not in disturbed:  # of a large service that takes a while
-            disturbed[move.service] = _disturbed(situation, move.service)
-        next_move = _begun(situation, (*run.moves, *chosen), move, disturbed[move.service])
+        if move.service not in disturbed:  # cached: slow for a large service
+            disturbed[move.service] = _disrupted_slots(situation, move.service)
+        next_move = _start_move(situation, (*run.moves, *chosen), move, disturbed[move.service])
         chosen += () if next_move is None else (next_move,)
     run = replace(run, moves=(*run.moves, *chosen), moves_left=run.moves_left - len(chosen))
     return run, len(chosen) < len(planned)
@@ -95,13 +97,13 @@ def _slots(situation: Situation, service: ServiceKey) -> list[SlotKey]:
     return [SlotKey(service.project, service.service, number) for number in numbers]
 
 
-def _disturbed(situation: Situation, service: ServiceKey) -> frozenset[SlotKey]:
+def _disrupted_slots(situation: Situation, service: ServiceKey) -> frozenset[SlotKey]:
     """Return the slots of a service that do not serve, or are being moved."""
     slots = _slots(situation, service)
-    return frozenset(each for each in slots if is_disturbed(situation, tasks_of(situation, each)))
+    return frozenset(slot for slot in slots if is_disturbed(situation, tasks_of(situation, slot)))
 
 
-def _begun(
+def _start_move(
     situation: Situation,
     under_way: Sequence[TaskMove],
     move: Move,
@@ -112,11 +114,11 @@ def _begun(
     Nothing goes to a node that others are leaving: their room is free only later.
     """
     slots = _slots(situation, move.service)
-    if not slots or any(each.from_node == move.to_node for each in under_way):
+    if not slots or any(other.from_node == move.to_node for other in under_way):
         return None
-    busy = disturbed | {each.slot for each in under_way if each.slot.service_key == move.service}
+    busy = disturbed | {other.slot for other in under_way if other.slot.service_key == move.service}
     budget = situation.snapshot.services[move.service].spec.dray.unavailable_max
-    if len(busy) >= (math.ceil(len(slots) / _PART) if budget is None else budget):
+    if len(busy) >= (math.ceil(len(slots) / _DEFAULT_BUDGET_DIVISOR) if budget is None else budget):
         return None
     for slot in slots:
         if slot not in busy and (item := tasks_of(situation, slot)[0]).node_id == move.from_node:
@@ -125,7 +127,7 @@ def _begun(
     return None
 
 
-def _after(snapshot: Snapshot, moves: Sequence[TaskMove]) -> Snapshot:
+def _snapshot_after_moves(snapshot: Snapshot, moves: Sequence[TaskMove]) -> Snapshot:
     """Return the store as it will be when these moves are done."""
     assignments = dict(snapshot.assignments)
     for move in moves:
@@ -136,12 +138,12 @@ def _after(snapshot: Snapshot, moves: Sequence[TaskMove]) -> Snapshot:
             continue
         left = tuple(task for task in tasks if task is not old)
         assignments[move.from_node] = replace(source, tasks=left)
-        target = assignments.get(move.to_node) or _empty(source, move.to_node)
+        target = assignments.get(move.to_node) or _empty_assignment(source, move.to_node)
         if all(task.slot != move.slot for task in target.tasks):  # its successor is not there yet
             target = replace(target, tasks=(*target.tasks, old))
         assignments[move.to_node] = target
     return replace(snapshot, assignments=assignments)
 
 
-def _empty(like: Assignment, node_id: NodeId) -> Assignment:
+def _empty_assignment(like: Assignment, node_id: NodeId) -> Assignment:
     return replace(like, node_id=node_id, tasks=(), specs=())

@@ -1,8 +1,8 @@
-"""Takes the moves that even out the nodes one step further: `advanced`.
+"""Advances a rebalancing run by one step.
 
-A run is begun by a user or by the cluster itself, and ends when no move is left that may begin. All
-that is under way is in the stored record. Another leader goes on from there, and does nothing
-twice: a task that has moved is no longer assigned to its old node.
+A run is started by a user or automatically, and ends when no move is left that may start. All
+progress is in the stored record, so a new leader continues from there and does nothing twice: a
+task that has moved is no longer assigned to its old node.
 """
 
 from __future__ import annotations
@@ -42,15 +42,15 @@ from dray.scheduler.store.core.records import (
 
 __all__ = ["Advance", "advanced"]
 
-AUTOMATIC_MAX: Final = 1_000  # moves of a run that the cluster begins by itself
-BEGIN_S: Final = 15.0  # until a move has a successor; otherwise its room was taken
-START_S: Final = 600.0  # until the successor serves
-BUDGET_S: Final = 60.0  # how long a run that does nothing else waits for budgets, from its begin
+AUTOMATIC_MAX: Final = 1_000  # moves in an automatic run
+BEGIN_S: Final = 15.0  # until a move has a replacement; otherwise the capacity is gone
+START_S: Final = 600.0  # until the replacement serves
+BUDGET_S: Final = 60.0  # an idle run waits for disruption budgets this long after its start
 
 
 @dataclass(frozen=True, slots=True)
 class Advance:
-    """The record to store, and what to tell users."""
+    """The record to store, and the events for users."""
 
     record: MovesRecord
     events: tuple[EventDraft, ...] = ()
@@ -67,11 +67,15 @@ def advanced(situation: Situation, fleet: NodeColumns) -> Advance:
     record = situation.snapshot.moves or MovesRecord(node_ids=open_nodes(situation))
     record = replace(record, node_ids=still_in_use(situation, record))
     if asked.order is not None and asked.order.run_id != record.order_id:
-        record = _ordered(situation, record, asked.order)
+        record = _start_requested_run(situation, record, asked.order)
     if record.run is None or record.run.ended_unix_s:
         cause = cause_of(situation, asked, record)
-        return Advance(record) if cause is None else _looked(situation, fleet, record, cause)
-    run = _settled(situation, record.run)
+        return (
+            Advance(record)
+            if cause is None
+            else _start_automatic_run(situation, fleet, record, cause)
+        )
+    run = _settle_moves(situation, record.run)
     is_late = run.is_automatic and not is_in_hours(asked.settings, situation.now_unix_s)
     if asked.stopped == run.run_id or is_late:
         run = replace(run, moves_left=0)
@@ -81,11 +85,15 @@ def advanced(situation: Situation, fleet: NodeColumns) -> Advance:
         return Advance(replace(record, run=run))
     run = replace(run, ended_unix_s=situation.now_unix_s)
     record = replace(record, run=run, node_ids=open_nodes(situation))
-    return Advance(record, (_told(f"rebalancing has ended: {_summary(run)}", "rebalanced"),))
+    return Advance(
+        record, (_cluster_event(f"rebalancing has ended: {_summary(run)}", "rebalanced"),)
+    )
 
 
-def _ordered(situation: Situation, record: MovesRecord, order: RebalanceOrder) -> MovesRecord:
-    """Return the record with the run that a user has asked for; what is on the move stays so."""
+def _start_requested_run(
+    situation: Situation, record: MovesRecord, order: RebalanceOrder
+) -> MovesRecord:
+    """Return the record with a run that a user requested; moves in progress continue."""
     run = MovesRun(
         order.run_id,
         order.goal,
@@ -98,8 +106,10 @@ def _ordered(situation: Situation, record: MovesRecord, order: RebalanceOrder) -
     return replace(record, run=run, order_id=order.run_id)
 
 
-def _looked(situation: Situation, fleet: NodeColumns, record: MovesRecord, cause: Cause) -> Advance:
-    """Return the record with a run that the cluster begins by itself, if there is what to move."""
+def _start_automatic_run(
+    situation: Situation, fleet: NodeColumns, record: MovesRecord, cause: Cause
+) -> Advance:
+    """Return the record with a new automatic run, if there is anything to move."""
     snapshot = situation.snapshot
     settings = (snapshot.rebalancing or RebalancingRecord()).settings
     if cause is Cause.TIME:
@@ -114,7 +124,9 @@ def _looked(situation: Situation, fleet: NodeColumns, record: MovesRecord, cause
     )
     run, is_waiting = extended(situation, fleet, run)
     if run.moves or is_waiting:
-        event = _told(f"tasks are moved to balance the nodes: {cause.value}", "rebalancing")
+        event = _cluster_event(
+            f"tasks are moved to balance the nodes: {cause.value}", "rebalancing"
+        )
         return Advance(replace(record, run=run), (event,))
     record = replace(record, node_ids=open_nodes(situation))
     if settings.mode is not RebalanceMode.SUGGEST:
@@ -125,10 +137,10 @@ def _looked(situation: Situation, fleet: NodeColumns, record: MovesRecord, cause
     if not count:
         return Advance(record)
     message = f"moving {count} tasks would balance the nodes ({cause.value}): see `dray rebalance`"
-    return Advance(record, (_told(message, "rebalancing suggested"),))
+    return Advance(record, (_cluster_event(message, "rebalancing suggested"),))
 
 
-def _settled(situation: Situation, run: MovesRun) -> MovesRun:
+def _settle_moves(situation: Situation, run: MovesRun) -> MovesRun:
     """Return a run with the moves that are still under way, and the others counted."""
     left: list[TaskMove] = []
     alone = set(run.left_alone)
@@ -141,7 +153,9 @@ def _settled(situation: Situation, run: MovesRun) -> MovesRun:
             moved += bool(others) and not move.is_given_up
         elif move.is_given_up:
             left += [move] if others else []
-        elif others and (age_s >= START_S or any(_has_failed(situation, each) for each in others)):
+        elif others and (
+            age_s >= START_S or any(_has_failed(situation, replacement) for replacement in others)
+        ):
             left.append(replace(move, is_given_up=True))
             alone.add(move.slot.service_key)
             failed += 1
@@ -155,7 +169,7 @@ def _settled(situation: Situation, run: MovesRun) -> MovesRun:
 
 
 def _has_failed(situation: Situation, item: AssignedTask) -> bool:
-    """Return whether a successor has ended at least once, is unhealthy, or is lost."""
+    """Return whether a replacement has exited at least once, is unhealthy, or is lost."""
     attempt = situation.attempt(item)
     if attempt is None:
         return situation.is_down(item.node_id)
@@ -172,5 +186,5 @@ def _summary(run: MovesRun) -> str:
     )
 
 
-def _told(message: str, reason: str) -> EventDraft:
+def _cluster_event(message: str, reason: str) -> EventDraft:
     return EventDraft(EventKind.CLUSTER, EventLevel.INFO, "cluster", message, reason)

@@ -48,8 +48,8 @@ class Removed:
 
 
 def removed_projects(situation: Situation) -> Removed:
-    """Plan the end of all removed projects that have no tasks left."""
-    found = Removed()
+    """Plan the deletion of all removed projects that have no tasks left."""
+    removals = Removed()
     in_use: set[str] | None = None
     for name, project in sorted(situation.snapshot.projects.items()):
         if not project.is_removing:
@@ -58,42 +58,48 @@ def removed_projects(situation: Situation) -> Removed:
             in_use = {key.project for key in (*situation.held, *situation.snapshot.services)}
         if name in in_use or name in situation.damage.projects:
             continue
-        error = attempted(partial(_remove, situation, name, project, found))
+        error = attempted(partial(_remove, situation, name, project, removals))
         if error is not None:
-            found.failures.append(Failure(name, error))
-    return found
+            removals.failures.append(Failure(name, error))
+    return removals
 
 
-def _remove(situation: Situation, name: str, project: ProjectRecord, found: Removed) -> None:
+def _remove(situation: Situation, name: str, project: ProjectRecord, removals: Removed) -> None:
     pins = [pin for key, pin in situation.snapshot.volume_pins.items() if key.project == name]
     templates = _templates(project) if project.remove_volumes else {}
-    doomed = _doomed(situation, name, project, templates) if project.remove_volumes else frozenset()
-    left = dict(_left(situation, doomed))
+    doomed = (
+        _volumes_to_remove(situation, name, project, templates)
+        if project.remove_volumes
+        else frozenset()
+    )
+    left = dict(_remaining_volumes(situation, doomed))
     for node_id, names in sorted(left.items()):
-        found.removals.append(VolumeRemoval(node_id, name, tuple(sorted(names)[:NAMES_MAX])))
+        removals.removals.append(VolumeRemoval(node_id, name, tuple(sorted(names)[:NAMES_MAX])))
     away = {
         pin.node_id
         for pin in pins
-        if _is_away(situation, pin) and _is_doomed(pin, doomed, templates)
+        if _is_volume_state_unknown(situation, pin) and _is_to_be_removed(pin, doomed, templates)
     }
     if left or away:
-        where = ", ".join(sorted(situation.node_name(each) for each in {*left, *away}))
-        found.notes.append(Note(name, f"is removed once its volumes are removed from {where}"))
+        where = ", ".join(sorted(situation.node_name(node_id) for node_id in {*left, *away}))
+        removals.notes.append(Note(name, f"is removed once its volumes are removed from {where}"))
     if left:
         situation.wake_at(situation.now_unix_s + AGAIN_S)
     elif not away:
         changes: list[VerdictChange] = []
-        for pin in sorted(pins, key=lambda each: each.volume) if project.remove_volumes else ():
-            is_doomed = _is_doomed(pin, doomed, templates)
-            changes += _forget(situation, pin, is_doomed=is_doomed)
-        found.verdicts += changes or [ProjectDrop(name, "project removed")]
+        for pin in sorted(pins, key=lambda entry: entry.volume) if project.remove_volumes else ():
+            is_doomed = _is_to_be_removed(pin, doomed, templates)
+            changes += _pin_changes(situation, pin, is_doomed=is_doomed)
+        removals.verdicts += changes or [ProjectDrop(name, "project removed")]
 
 
-def _is_doomed(pin: VolumePin, doomed: frozenset[str], templates: Mapping[str, str]) -> bool:
-    return pin.volume in doomed or any(could_be(each, pin.volume) for each in templates.values())
+def _is_to_be_removed(pin: VolumePin, doomed: frozenset[str], templates: Mapping[str, str]) -> bool:
+    return pin.volume in doomed or any(
+        could_be(template, pin.volume) for template in templates.values()
+    )
 
 
-def _forget(situation: Situation, pin: VolumePin, *, is_doomed: bool) -> list[VerdictChange]:
+def _pin_changes(situation: Situation, pin: VolumePin, *, is_doomed: bool) -> list[VerdictChange]:
     """Return the change of a pin after the project's volumes were removed.
 
     It stays while a copy may be left on a node that is away, so that no service resumes on it.
@@ -119,7 +125,7 @@ def _templates(project: ProjectRecord) -> dict[str, str]:
     }
 
 
-def _doomed(
+def _volumes_to_remove(
     situation: Situation, name: str, project: ProjectRecord, templates: Mapping[str, str]
 ) -> frozenset[str]:
     """Return the names of the Docker volumes that are removed with a project."""
@@ -129,19 +135,21 @@ def _doomed(
         if other != name
         for volume in record.spec.volumes
     }
-    own = {volume.name for volume in project.spec.volumes if not volume.external}
-    kept |= {volume.name for volume in project.spec.volumes if volume.external} - own
+    declared = {volume.name for volume in project.spec.volumes if not volume.external}
+    kept |= {volume.name for volume in project.spec.volumes if volume.external} - declared
     for node in situation.observed.nodes.values():
-        own |= {
+        declared |= {
             volume
             for volume, (owner, key) in node.volume_keys.items()
             if owner == name
             and (could_be(templates[key], volume) if key in templates else parse_anonymous_key(key))
         }
-    return frozenset(own - kept)
+    return frozenset(declared - kept)
 
 
-def _left(situation: Situation, doomed: frozenset[str]) -> Iterator[tuple[NodeId, frozenset[str]]]:
+def _remaining_volumes(
+    situation: Situation, doomed: frozenset[str]
+) -> Iterator[tuple[NodeId, frozenset[str]]]:
     """Yield the nodes that still have some of the volumes, with those."""
     if doomed:
         for node_id, node in situation.observed.nodes.items():
@@ -149,7 +157,7 @@ def _left(situation: Situation, doomed: frozenset[str]) -> Iterator[tuple[NodeId
                 yield node_id, names
 
 
-def _is_away(situation: Situation, pin: VolumePin) -> bool:
+def _is_volume_state_unknown(situation: Situation, pin: VolumePin) -> bool:
     """Return whether it is unknown if a node still has the volume that was pinned to it."""
     node = situation.node(pin.node_id)
     is_known = node is not None and node.has_all_volumes

@@ -1,4 +1,4 @@
-"""The events of a round: what was done and why, changes of nodes, and slots without a node."""
+"""Generates a round's cluster events: task actions, node condition changes and unplaced slots."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ __all__ = [
     "round_events",
 ]
 
-_BAD: Mapping[NodeCondition, EventLevel] = {
+_LEVEL_BY_CONDITION: Mapping[NodeCondition, EventLevel] = {
     NodeCondition.READY: EventLevel.INFO,
     NodeCondition.UNKNOWN: EventLevel.INFO,
     NodeCondition.DOWN: EventLevel.ERROR,
@@ -67,7 +67,7 @@ def condition_events(
         after = change.after.name.lower().replace("_", " ")
         yield EventDraft(
             EventKind.NODE,
-            _BAD.get(change.after, EventLevel.WARNING),
+            _LEVEL_BY_CONDITION.get(change.after, EventLevel.WARNING),
             f"node {record.name}",
             f"node {record.name} is {after}",
             f"node {after}",
@@ -86,15 +86,15 @@ def round_events(round_plan: RoundPlan, done: Iterable[Step]) -> Iterator[EventD
         match action:
             case CreateTask():
                 assert added is not None
-                message = f"{subject} starts on {_name(snapshot, added)}"
+                message = f"{subject} starts on {_node_name(snapshot, added)}"
             case MoveTask():
-                old = _name(snapshot, action.old_node_id)
-                to = "" if added is None else f" to {_name(snapshot, added)}"
+                old = _node_name(snapshot, action.old_node_id)
+                to = "" if added is None else f" to {_node_name(snapshot, added)}"
                 message = f"{subject} moves from {old}{to}" if to else f"{subject} stops on {old}"
                 if added is not None and action.reason is ActionReason.BESIDE:
-                    message = f"{subject} starts on {_name(snapshot, added)}"
+                    message = f"{subject} starts on {_node_name(snapshot, added)}"
             case StopTask():
-                message = f"{subject} stops on {_name(snapshot, action.node_id)}"
+                message = f"{subject} stops on {_node_name(snapshot, action.node_id)}"
             case ForgetTask():
                 continue
             case _:
@@ -115,8 +115,8 @@ def _left_behind(
     """Return the warning for a task that starts away from the anonymous volumes of its slot."""
     subject = _subject(slot)
     data = "older data in its anonymous volumes" if node_id in homes else "empty anonymous volumes"
-    kept = f"the data on {_name(snapshot, homes[0])} is kept (`dray volume ls`)"
-    message = f"{subject} starts on {_name(snapshot, node_id)} with {data}; {kept}"
+    kept = f"the data on {_node_name(snapshot, homes[0])} is kept (`dray volume ls`)"
+    message = f"{subject} starts on {_node_name(snapshot, node_id)} with {data}; {kept}"
     return EventDraft(EventKind.VOLUME, EventLevel.WARNING, subject, message, "volume left behind")
 
 
@@ -132,7 +132,7 @@ def pending_of(
     pending: dict[SlotKey, str] = {}
     drafts: list[EventDraft] = []
     for unplaced in round_plan.placement.unplaced:
-        why = _why(unplaced)
+        why = _pending_reason(unplaced)
         fresh = [slot for slot in unplaced.slots if told.get(slot) != why]
         pending.update(dict.fromkeys(unplaced.slots, why))
         if fresh:
@@ -145,18 +145,18 @@ def pending_of(
     return pending, drafts
 
 
-def _why(unplaced: Unplaced) -> str:
+def _pending_reason(unplaced: Unplaced) -> str:
     if unplaced.advice:
         return unplaced.advice
     if not unplaced.refusals:
         return "there are no nodes"
-    return ", ".join(f"{each.nodes} × {each.reason.value}" for each in unplaced.refusals)
+    return ", ".join(f"{refusal.nodes} × {refusal.reason.value}" for refusal in unplaced.refusals)
 
 
 def _subject(slot: SlotKey) -> str:
     return f"{slot.project}/{slot_name(slot.service, slot.slot)}"
 
 
-def _name(snapshot: Snapshot, node_id: NodeId) -> str:
+def _node_name(snapshot: Snapshot, node_id: NodeId) -> str:
     record = snapshot.nodes.get(node_id)
     return record.name if record is not None else node_id

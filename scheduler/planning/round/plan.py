@@ -57,8 +57,8 @@ class RoundPlan:
 
     @property
     def unplaced(self) -> int:
-        """Number of slots without room."""
-        return sum(len(each.slots) for each in self.placement.unplaced)
+        """Number of slots that could not be placed."""
+        return sum(len(group.slots) for group in self.placement.unplaced)
 
 
 def plan_round(
@@ -106,7 +106,7 @@ def plan_round(
         plan, placement = swapped(snapshot, fleet, view, plan, groups, placement, scope)
     actions = (*displaced(snapshot, observed, placement.evictions), *plan.actions)
     steps = steps_of(snapshot, observed, actions, placement, epoch=epoch, now_unix_s=now_unix_s)
-    steps, left = _first(snapshot, steps, steps_max)
+    steps, left = _limit_steps(snapshot, steps, steps_max)
     begun = {step.action.task_id for step in steps} if wanted else set()
     waiting = tuple(action.slot for action in wanted if action.task_id not in begun)
     return RoundPlan(snapshot, observed, plan, placement, tuple(steps), waiting, left)
@@ -132,7 +132,7 @@ def with_leaving(
             gone[action.node_id, action.task_id] = action.slot.service_key
         elif isinstance(action, MoveTask):
             gone[action.old_node_id, action.old_task_id] = action.slot.service_key
-    for service in dict.fromkeys(each.service for each in groups):
+    for service in dict.fromkeys(group.service for group in groups):
         slots = held.get(service, {}).values()
         stopping = [item for items in slots for item in items if item.task.stop]
         gone.update({(item.node_id, item.task.task_id): service for item in stopping})
@@ -140,12 +140,14 @@ def with_leaving(
     for (node_id, _), service in gone.items():
         leaving[service].append(node_id)
     return [
-        replace(each, leaving=tuple(leaving[each.service])) if each.service in leaving else each
-        for each in groups
+        replace(group, leaving=tuple(leaving[group.service])) if group.service in leaving else group
+        for group in groups
     ]
 
 
-def _first(snapshot: Snapshot, steps: list[Step], count: int) -> tuple[list[Step], frozenset[str]]:
+def _limit_steps(
+    snapshot: Snapshot, steps: list[Step], count: int
+) -> tuple[list[Step], frozenset[str]]:
     """Return the first steps and those of all gangs, and the projects of the others."""
     if len(steps) <= count:
         return steps, frozenset()

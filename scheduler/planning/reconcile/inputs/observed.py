@@ -1,4 +1,4 @@
-"""What nodes reported in this term, as planning sees it. Anything absent is *unknown*."""
+"""Defines the observed state: this term's node reports. Anything absent is *unknown*."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from dray.names import NodeId, TaskId
 
 __all__ = ["NodeObservation", "Observed"]
 
-_UP = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
+_CONNECTED_CONDITIONS = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,16 +36,15 @@ class NodeObservation:
         info: From its last Hello; None: it has not connected in this term.
         usage: Its last reported usage, or None.
         faults: Its faults.
-        is_leaving: It leaves for good, and waits for its tasks to move.
-        has_all_attempts: It has reported all its attempts in its current life.
+        is_leaving: It leaves permanently, and waits for its tasks to move.
+        has_all_attempts: It has reported all its attempts in its current incarnation.
         volumes: Names of its Docker volumes that belong to projects.
-        volume_keys: (project, key in the file) of those that dray made, by name.
+        volume_keys: (project, key in the file) of those that dray created, by name.
         has_all_volumes: It has reported all of them in this term.
-        unread: Why a report of it cannot be read; then it gets no new tasks. Empty: all can.
+        unread: Why one of its reports cannot be read, which blocks new tasks; empty: all can.
         refused: Why it refused its last assignment; empty: it accepted it.
-        lapses_unix_s: It is out of reach, and no singleton runs there from then on, as far as the
-            wall clock can be trusted; 0: it is not.
-        has_lapsed: No singleton runs there any more.
+        lapses_unix_s: When its singleton leases expire, by the wall clock; 0: it is reachable.
+        has_lapsed: Its singleton leases have expired, so no singleton runs there.
         is_catching_up: It has reconnected, and has not reported its tasks again yet.
         engine_away_since_unix_s: Since when its Docker Engine has not responded, by the leader's
             clock; 0: it responds.
@@ -101,7 +100,9 @@ class Observed:
         attempt, node = self.attempts.get(task_id), self.nodes.get(node_id)
         if attempt is None:
             return False
-        if node is not None and (node.condition not in _UP or node.is_catching_up):
+        if node is not None and (
+            node.condition not in _CONNECTED_CONDITIONS or node.is_catching_up
+        ):
             return False
         is_well = attempt.health in (Health.NONE, Health.HEALTHY)
         return attempt.state is AttemptState.RUNNING and is_well
