@@ -1,8 +1,8 @@
-"""Finds what the engine or the kernel would refuse of a service on any node.
+"""Finds service settings that Docker or the kernel would reject on every node.
 
-Both say so only when a container is made or started, and by then an update has stopped the one
-before. So their rules are checked here, before anything is asked for. Only rules that hold for
-every node are: how many CPUs, which runtimes and log drivers there are is a node's own matter.
+They report such errors only when a container is created or started, after an update has stopped the
+previous one. So their rules are checked here, before deploying. Node-specific limits, such as the
+number of CPUs or the available runtimes and log drivers, are not checked.
 
 Source: Docker Engine 20.10 to 29 (`daemon/container.go`, `daemon/daemon_unix.go`, `runconfig`,
 `volume/mounts`), runc's validation of sysctls, and setrlimit(2), sethostname(2), cgroups(7).
@@ -36,7 +36,7 @@ from dray.templates.swarm import HOSTNAME_BYTES_MAX, has_placeholders
 __all__ = ["EngineProblem", "engine_problems", "only_one"]
 
 
-def _words(text: str) -> frozenset[str]:
+def _word_set(text: str) -> frozenset[str]:
     return frozenset(text.split())
 
 
@@ -48,34 +48,34 @@ CPU_QUOTA_US_MIN: Final = 1_000
 BLKIO_WEIGHT: Final = range(10, 1_001)
 CHECK_S_MIN: Final = 0.001
 
-CAPABILITIES: Final = _words(
+CAPABILITIES: Final = _word_set(
     "ALL AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND BPF CHECKPOINT_RESTORE CHOWN "
     "DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID IPC_LOCK IPC_OWNER KILL LEASE LINUX_IMMUTABLE "
     "MAC_ADMIN MAC_OVERRIDE MKNOD NET_ADMIN NET_BIND_SERVICE NET_BROADCAST NET_RAW PERFMON "
     "SETFCAP SETGID SETPCAP SETUID SYSLOG SYS_ADMIN SYS_BOOT SYS_CHROOT SYS_MODULE SYS_NICE "
     "SYS_PACCT SYS_PTRACE SYS_RAWIO SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG WAKE_ALARM"
 )
-ULIMITS: Final = _words(
+ULIMITS: Final = _word_set(
     "core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime "
     "sigpending stack"
 )
-SIGNALS: Final = _words(
+SIGNALS: Final = _word_set(
     "ABRT ALRM BUS CHLD CLD CONT FPE HUP ILL INT IO IOT KILL PIPE POLL PROF PWR QUIT SEGV "
     "STKFLT STOP SYS TERM TRAP TSTP TTIN TTOU URG USR1 USR2 VTALRM WINCH XCPU XFSZ RTMIN "
     "RTMAX"
 ) | {*(f"RTMIN+{n}" for n in range(1, 16)), *(f"RTMAX-{n}" for n in range(1, 15))}
-IPC_SYSCTLS: Final = _words(
+IPC_SYSCTLS: Final = _word_set(
     "kernel.msgmax kernel.msgmnb kernel.msgmni kernel.sem kernel.shmall kernel.shmmax "
     "kernel.shmmni kernel.shm_rmid_forced"
 )
-TMPFS_FLAGS: Final = _words(
+TMPFS_FLAGS: Final = _word_set(
     "defaults ro suid nosuid nodev noexec sync dirsync remount mand noatime nodiratime bind "
     "rbind unbindable runbindable private rprivate shared rshared slave rslave relatime "
     "strictatime rw dev exec async nomand atime diratime norelatime nostrictatime"
 )
-TMPFS_VALUES: Final = _words("size mode uid gid nr_inodes nr_blocks mpol")
+TMPFS_VALUES: Final = _word_set("size mode uid gid nr_inodes nr_blocks mpol")
 PROPAGATIONS: Final = frozenset(("", "private", "rprivate", "shared", "rshared", "slave", "rslave"))
-LOG_OPTIONS: Final = _words(
+LOG_OPTIONS: Final = _word_set(
     "max-size max-file compress labels labels-regex env env-regex tag mode max-buffer-size "
     "cache-disabled cache-max-size cache-max-file cache-compress"
 )
@@ -97,7 +97,7 @@ _MODES: Final[tuple[tuple[str, str, str, str], ...]] = (  # field, key, what is 
     ("userns_mode", "userns_mode", "host", "host"),
     ("cgroup_mode", "cgroup", "host|private", "host or private"),
 )
-_LENT: Final = (NetworkMode.SERVICE, NetworkMode.CONTAINER)
+_SHARED_NAMESPACE_MODES: Final = (NetworkMode.SERVICE, NetworkMode.CONTAINER)
 # Devices that any number of programs have open at once.
 _SHARED_DEVICES: Final = re.compile(
     r"/dev/(null|zero|full|u?random|tty|fuse|kvm|kfd|vhost-net|vhost-vsock|net/tun|dri(/.*)?"
@@ -106,9 +106,9 @@ _SHARED_DEVICES: Final = re.compile(
 
 
 class EngineProblem(NamedTuple):
-    """What is refused: its place below the service in Compose's words, why, and what to do.
+    """A rejected setting: its Compose path below the service, a message and a hint.
 
-    The place of a mount is its target below `volumes`, wherever the file has it.
+    A mount's path is `volumes` and its target, wherever the file declares it.
     """
 
     path: tuple[str, ...]
@@ -119,53 +119,58 @@ class EngineProblem(NamedTuple):
 def engine_problems(service: ServiceSpec) -> Iterator[EngineProblem]:
     """Yield everything of a service that no engine would run."""
     task, container = service.task, service.task.container
-    yield from _identity(container)
-    yield from _stack(task)
-    for each in task.networks:
-        if each.mac_address and _MAC.fullmatch(each.mac_address) is None:
-            path, message = ("networks", each.network), f"{each.mac_address!r} is not a MAC address"
+    yield from _check_identity(container)
+    yield from _check_shared_network(task)
+    for attachment in task.networks:
+        if attachment.mac_address and _MAC.fullmatch(attachment.mac_address) is None:
+            path, message = (
+                ("networks", attachment.network),
+                f"{attachment.mac_address!r} is not a MAC address",
+            )
             yield EngineProblem((*path, "mac_address"), message, "write it as 02:42:ac:11:00:02")
-    yield from _security(container.security, task.network_mode)
-    yield from _limits(container.limits)
-    yield from _health(container.healthcheck)
-    yield from _logging(container.logging)
+    yield from _check_security(container.security, task.network_mode)
+    yield from _check_limits(container.limits)
+    yield from _check_healthcheck(container.healthcheck)
+    yield from _check_logging(container.logging)
     for mount in container.mounts:
-        for message, hint in _mount(mount):
+        for message, hint in _check_mount(mount):
             yield EngineProblem(("volumes", mount.target), message, hint)
 
 
 def only_one(service: ServiceSpec) -> str:
-    """Return why an update stops the old task of a service first; empty: the file decides.
+    """Return why two tasks of a service cannot run at once, forcing stop-first; or "".
 
-    Two tasks would want what there is once. A port of the node counts even if another node has it
-    free: so what an update does depends on the file alone, and can be said before it.
+    Both would need an exclusive resource. A host port counts even if another node has it free, so
+    that an update's behaviour depends only on the file and can be predicted.
     """
     task = service.task
     if task.network_mode is NetworkMode.HOST:
         return "both would listen on the node's own network (network_mode: host)"
-    fixed = next((each.ipv4_address for each in task.networks if each.ipv4_address), "")
-    fixed = fixed or next((each.mac_address for each in task.networks if each.mac_address), "")
+    fixed = next((network.ipv4_address for network in task.networks if network.ipv4_address), "")
+    fixed = fixed or next(
+        (network.mac_address for network in task.networks if network.mac_address), ""
+    )
     if fixed:
         return f"both would have the address {fixed}"
-    port = next((each for each in service.ports if _is_of_node(each)), None)
+    port = next((port for port in service.ports if _is_fixed_host_port(port)), None)
     if port is not None:
         return f"both would have port {port.published} of the node (mode: host)"
     if has_database_files(task.container):
         return "both would write to the files of one database"
-    devices = (each.source for each in task.container.devices)
-    device = next((each for each in devices if not _SHARED_DEVICES.fullmatch(each)), "")
+    devices = (mapping.source for mapping in task.container.devices)
+    device = next((path for path in devices if not _SHARED_DEVICES.fullmatch(path)), "")
     return f"both would use {device}" if device else ""
 
 
-def _is_of_node(port: PublishedPort) -> bool:
-    """Return whether a port is one certain port of the node, and not any of several."""
+def _is_fixed_host_port(port: PublishedPort) -> bool:
+    """Return whether a port is one fixed host-mode port, not a range or a dynamic one."""
     return port.mode is PublishMode.HOST and port.published > 0 and not port.published_end
 
 
-# ---- who it is -----------------------------------------------------------------------------------
+# ---- identity ------------------------------------------------------------------------------------
 
 
-def _identity(container: ContainerSpec) -> Iterator[EngineProblem]:
+def _check_identity(container: ContainerSpec) -> Iterator[EngineProblem]:
     image = container.image.reference
     if image and not is_reference(image):
         message = f"{image[:100]!r} is not the name of an image"
@@ -175,12 +180,14 @@ def _identity(container: ContainerSpec) -> Iterator[EngineProblem]:
         name = getattr(container, key) or ""
         size_bytes = len(name.encode())
         is_template = key == "hostname" and container.placeholders and has_placeholders(name)
-        if size_bytes > HOSTNAME_BYTES_MAX and not is_template:  # what comes of it is checked
+        if size_bytes > HOSTNAME_BYTES_MAX and not is_template:  # its expansion is checked instead
             message = f"has {size_bytes} bytes; the limit is {HOSTNAME_BYTES_MAX}"
             yield EngineProblem((key,), message, "shorten it")
-    folder = container.working_dir
-    if folder and not folder.startswith("/"):
-        yield EngineProblem(("working_dir",), f"{folder!r} is not an absolute path", f"/{folder}?")
+    working_dir = container.working_dir
+    if working_dir and not working_dir.startswith("/"):
+        yield EngineProblem(
+            ("working_dir",), f"{working_dir!r} is not an absolute path", f"/{working_dir}?"
+        )
     signal = container.stop_signal
     number = int(signal) if signal.isascii() and signal.isdecimal() else None
     if signal and number is None and signal.upper().removeprefix("SIG") not in SIGNALS:
@@ -212,9 +219,9 @@ def _is_address(text: str) -> bool:
     return True
 
 
-def _stack(task: TaskTemplate) -> Iterator[EngineProblem]:
-    """Yield what belongs to a network stack and is said of a service that has another one's."""
-    if task.network_mode not in _LENT:
+def _check_shared_network(task: TaskTemplate) -> Iterator[EngineProblem]:
+    """Yield network settings of a service that shares another container's network namespace."""
+    if task.network_mode not in _SHARED_NAMESPACE_MODES:
         return
     container = task.container
     for key in ("hostname", "dns", "extra_hosts"):
@@ -223,10 +230,10 @@ def _stack(task: TaskTemplate) -> Iterator[EngineProblem]:
             yield EngineProblem((key,), message, "write it there")
 
 
-# ---- what it may do ------------------------------------------------------------------------------
+# ---- security ------------------------------------------------------------------------------------
 
 
-def _security(security: Security, network: NetworkMode) -> Iterator[EngineProblem]:
+def _check_security(security: Security, network: NetworkMode) -> Iterator[EngineProblem]:
     for key in ("cap_add", "cap_drop"):
         for name in getattr(security, key):
             if name.upper().removeprefix("CAP_") not in CAPABILITIES:
@@ -245,13 +252,13 @@ def _security(security: Security, network: NetworkMode) -> Iterator[EngineProble
             message = f"{rule!r} is not a device rule"
             yield EngineProblem(("device_cgroup_rules",), message, "write it as `c 1:3 mr`")
     for name, _ in security.sysctls:
-        problem = _sysctl(name, security, network)
+        problem = _sysctl_problem(name, security, network)
         if problem:
             yield EngineProblem(("sysctls", name), problem, "set it on the nodes")
 
 
-def _sysctl(name: str, security: Security, network: NetworkMode) -> str:
-    """Return why a kernel setting cannot be a container's own; empty: it can."""
+def _sysctl_problem(name: str, security: Security, network: NetworkMode) -> str:
+    """Return why a sysctl cannot be set per container, or "" if it can."""
     name = name.replace("/", ".") if "." not in name.partition("/")[0] else name
     if name.startswith("net."):
         is_own = network is not NetworkMode.HOST
@@ -263,13 +270,13 @@ def _sysctl(name: str, security: Security, network: NetworkMode) -> str:
     return "is a setting of the whole machine, not of a container"
 
 
-# ---- how much ------------------------------------------------------------------------------------
+# ---- resource limits -----------------------------------------------------------------------------
 
 
-def _limits(limits: ResourceLimits) -> Iterator[EngineProblem]:
+def _check_limits(limits: ResourceLimits) -> Iterator[EngineProblem]:
     memory, swap = limits.memory_bytes, limits.memory_swap_bytes
     if memory and memory < MEMORY_BYTES_MIN:
-        yield EngineProblem(_deploy("memory"), f"{memory} bytes; the minimum is 6 MiB")
+        yield EngineProblem(_limit_path("memory"), f"{memory} bytes; the minimum is 6 MiB")
     if swap and swap > 0 and not memory:
         yield EngineProblem(("memswap_limit",), "needs a memory limit", "add mem_limit")
     elif swap and memory and 0 < swap < memory:
@@ -277,7 +284,7 @@ def _limits(limits: ResourceLimits) -> Iterator[EngineProblem]:
         yield EngineProblem(("memswap_limit",), message, "raise it, or write -1")
     cpus = limits.cpu_millis
     if cpus and cpus < CPU_MILLIS_MIN:
-        yield EngineProblem(_deploy("cpus"), f"{cpus / 1000:g}; the minimum is 0.01")
+        yield EngineProblem(_limit_path("cpus"), f"{cpus / 1000:g}; the minimum is 0.01")
     for field, key in (("cpu_period_us", "cpu_period"), ("cpu_quota_us", "cpu_quota")):
         if cpus and (getattr(limits, field) or 0) > 0:
             yield EngineProblem((key,), "cannot be combined with cpus", "keep one of them")
@@ -297,35 +304,35 @@ def _limits(limits: ResourceLimits) -> Iterator[EngineProblem]:
         yield EngineProblem(("cpuset",), message, "write it as 0-3,7")
     if (limits.shm_size_bytes or 0) < 0:
         yield EngineProblem(("shm_size",), "is negative")
-    yield from _ulimits(limits)
-    yield from _blkio(limits)
+    yield from _check_ulimits(limits)
+    yield from _check_blkio(limits)
 
 
-def _deploy(key: str) -> tuple[str, ...]:
+def _limit_path(key: str) -> tuple[str, ...]:
     return ("deploy", "resources", "limits", key)
 
 
-def _ulimits(limits: ResourceLimits) -> Iterator[EngineProblem]:
-    for each in limits.ulimits:
-        if each.name not in ULIMITS:
+def _check_ulimits(limits: ResourceLimits) -> Iterator[EngineProblem]:
+    for ulimit in limits.ulimits:
+        if ulimit.name not in ULIMITS:
             message = "there is no such ulimit"
-            yield EngineProblem(("ulimits", each.name), message, "see `man 2 setrlimit`")
-        elif each.name == "nofile" and each.hard < 0:
+            yield EngineProblem(("ulimits", ulimit.name), message, "see `man 2 setrlimit`")
+        elif ulimit.name == "nofile" and ulimit.hard < 0:
             message = "the kernel does not allow an unlimited number of open files"
             yield EngineProblem(("ulimits", "nofile"), message, "write a number, such as 1048576")
 
 
-def _blkio(limits: ResourceLimits) -> Iterator[EngineProblem]:
+def _check_blkio(limits: ResourceLimits) -> Iterator[EngineProblem]:
     if limits.blkio is None:
         return
     weights = [("weight", limits.blkio.weight)] if limits.blkio.weight else []
-    weights += [("weight_device", each.rate) for each in limits.blkio.weight_device]
+    weights += [("weight_device", device.rate) for device in limits.blkio.weight_device]
     for key, weight in weights:
         if weight not in BLKIO_WEIGHT:
             yield EngineProblem(("blkio_config", key), f"{weight} is outside 10 to 1000")
 
 
-def _health(check: Healthcheck | None) -> Iterator[EngineProblem]:
+def _check_healthcheck(check: Healthcheck | None) -> Iterator[EngineProblem]:
     if check is None:
         return
     for key in ("interval", "timeout", "start_period", "start_interval"):
@@ -336,11 +343,11 @@ def _health(check: Healthcheck | None) -> Iterator[EngineProblem]:
         yield EngineProblem(("healthcheck", "retries"), "is negative")
 
 
-# ---- what it writes and mounts -------------------------------------------------------------------
+# ---- logging and mounts --------------------------------------------------------------------------
 
 
-def _logging(logging: Logging) -> Iterator[EngineProblem]:
-    """Yield options that the drivers which every engine has do not know or take."""
+def _check_logging(logging: Logging) -> Iterator[EngineProblem]:
+    """Yield invalid options of the `json-file` and `local` log drivers."""
     if logging.driver not in _FILE_LOGS:
         return
     options = dict(logging.options)
@@ -360,7 +367,7 @@ def _logging(logging: Logging) -> Iterator[EngineProblem]:
         yield EngineProblem(("logging", "options", "mode"), message, "blocking or non-blocking")
 
 
-def _mount(mount: Mount) -> Iterator[tuple[str, str]]:
+def _check_mount(mount: Mount) -> Iterator[tuple[str, str]]:
     """Yield what is wrong with a mount, and what to do."""
     if not mount.target.startswith("/"):
         yield "the path in the container is not absolute", "start it with /"

@@ -1,4 +1,4 @@
-"""Converts a canonical config into a project, with nothing dropped in silence."""
+"""Converts a canonical config to a project spec, reporting every key that is not applied."""
 
 from __future__ import annotations
 
@@ -39,15 +39,15 @@ from dray.templates.swarm import NO_STACK
 __all__ = ["FINDINGS_MAX", "to_project"]
 
 FINDINGS_MAX: Final = 1000  # findings of one kind that are listed
-_NAMELESS: Final = "project"
-_LAST: Final = Position("\U0010ffff", 0, 0)
-_NAMED_MAX: Final = 3  # further places of a note that are named; of more, only how many
+_PLACEHOLDER_NAME: Final = "project"
+_LAST_POSITION: Final = Position("\U0010ffff", 0, 0)
+_LISTED_PATHS_MAX: Final = 3  # further paths that a warning lists; above this, only their count
 _OLDER_LIMITS: Final = {"cpus": "cpus", "memory": "mem_limit"}
 
 
 @dataclass(frozen=True, slots=True)
 class _Rewritten:
-    """A view with another config; what is new there has the place of what is around it."""
+    """A view of a rewritten config; new values take their parent's source position."""
 
     view: CanonicalView
     config: Mapping[str, object]
@@ -72,72 +72,78 @@ def to_project(
     awaited: frozenset[str] = frozenset(),
     is_stack: bool = False,
 ) -> Projected:
-    """Return what the cluster is asked for, and everything that was not simply taken.
+    """Return the project spec, with all errors and all unsupported or ignored keys.
 
     Never raises for what a config says. Deterministic; the order of keys does not matter.
 
     Args:
         canonical: The normalised project.
         available: The executors that there are.
-        allow_ignored: Go without the keys that cannot be carried out: the project is made as if
-            the file did not have them, and they are listed as ignored.
-        awaited: Services that others wait for to complete which no active profile enables.
+        allow_ignored: Drop unsupported keys, as if the file did not have them, and list them as
+            ignored.
+        awaited: Services whose completion is a dependency of services that no active profile
+            enables.
         is_stack: A service that no active profile enables has a `deploy:`.
     """
-    told = rewritten(canonical.config)
-    canonical = _Rewritten(canonical, told.config)
-    # What nobody knows below x-dray is said by its own reader, and better.
-    found = [
-        each
-        for each in findings(canonical.config, available)
-        if not (each.is_unknown and xdray.KEY in each.path)
+    rewrite = rewritten(canonical.config)
+    canonical = _Rewritten(canonical, rewrite.config)
+    # Unknown keys below x-dray get better messages from its own reader.
+    all_findings = [
+        finding
+        for finding in findings(canonical.config, available)
+        if not (finding.is_unknown and xdray.KEY in finding.path)
     ]
-    refused = [each for each in found if each.is_refused]
-    dropped = [each for each in refused if allow_ignored and not each.row.is_vital]
-    sheet = Sheet(canonical, frozenset(each.path for each in dropped))
-    sheet.ignored += [sheet.finding(*each) for each in told.ignored]
-    sheet.faults += [sheet.finding(*each) for each in told.refused]
-    project, builds = _project(Place(sheet, told.config), awaited, is_stack=is_stack)
-    refused += _unread(sheet, refused)
-    meaningless = [each for each in found if not each.is_refused]
+    refused = [finding for finding in all_findings if finding.is_refused]
+    dropped = [finding for finding in refused if allow_ignored and not finding.row.is_vital]
+    sheet = Sheet(canonical, frozenset(finding.path for finding in dropped))
+    sheet.ignored += [sheet.finding(*each) for each in rewrite.ignored]
+    sheet.faults += [sheet.finding(*each) for each in rewrite.refused]
+    project, builds = _project(Place(sheet, rewrite.config), awaited, is_stack=is_stack)
+    refused += _find_unread(sheet, refused)
+    meaningless = [finding for finding in all_findings if not finding.is_refused]
     kept = [
-        each for each in refused if each.path not in sheet.dropped and not _is_told(sheet, each)
+        finding
+        for finding in refused
+        if finding.path not in sheet.dropped and not _is_already_reported(sheet, finding)
     ]
     return Projected(
         project=project,
         builds=builds,
-        refusals=_problems(sheet, (each for each in kept if not each.row.is_vital)),
-        faults=_sorted(
-            (*sheet.faults, *_problems(sheet, (each for each in kept if each.row.is_vital)))
-        ),
-        ignored=_sorted(
+        refusals=_problems(sheet, (finding for finding in kept if not finding.row.is_vital)),
+        faults=_sort_problems(
             (
-                *_once([*_problems(sheet, meaningless), *sheet.ignored]),
-                *_left_out(sheet, dropped),
-                *_stopped_first(sheet, project),
-                *_once(_data_at_risk(sheet, project)),
+                *sheet.faults,
+                *_problems(sheet, (finding for finding in kept if finding.row.is_vital)),
             )
         ),
-        problems=_sorted(sheet.problems),
+        ignored=_sort_problems(
+            (
+                *_merge_duplicates([*_problems(sheet, meaningless), *sheet.ignored]),
+                *_dropped_warnings(sheet, dropped),
+                *_forced_stop_first_warnings(sheet, project),
+                *_merge_duplicates(_data_risk_warnings(sheet, project)),
+            )
+        ),
+        problems=_sort_problems(sheet.problems),
     )
 
 
-def _once(notes: Iterable[Problem]) -> Iterable[Problem]:
-    """Return one note of each kind, with the other places that it is true of."""
+def _merge_duplicates(notes: Iterable[Problem]) -> Iterable[Problem]:
+    """Merge warnings with the same message into one that lists the other paths."""
     kinds: dict[str, list[Problem]] = {}
-    for each in _sorted(notes):
+    for each in _sort_problems(notes):
         kinds.setdefault(each.message, []).append(each)
     for first, *others in kinds.values():
-        paths = [each.path for each in others]
-        shown = ", ".join(paths) if len(paths) <= _NAMED_MAX else f"{len(paths)} more places"
+        paths = [other.path for other in others]
+        shown = ", ".join(paths) if len(paths) <= _LISTED_PATHS_MAX else f"{len(paths)} more places"
         yield replace(first, hint=f"also {shown}") if paths else first
 
 
-def _left_out(sheet: Sheet, found: list[Finding]) -> list[Problem]:
-    return [sheet.finding(each.path, each.ignored_message) for each in found]
+def _dropped_warnings(sheet: Sheet, dropped: list[Finding]) -> list[Problem]:
+    return [sheet.finding(finding.path, finding.ignored_message) for finding in dropped]
 
 
-def _stopped_first(sheet: Sheet, project: ProjectSpec) -> Iterator[Problem]:
+def _forced_stop_first_warnings(sheet: Sheet, project: ProjectSpec) -> Iterator[Problem]:
     """Yield each `order: start-first` of a service whose old task has to stop first."""
     for service in project.services:
         why = only_one(service)
@@ -148,7 +154,7 @@ def _stopped_first(sheet: Sheet, project: ProjectSpec) -> Iterator[Problem]:
                 yield sheet.finding(path, f"the old task stops first: {why}")
 
 
-def _data_at_risk(sheet: Sheet, project: ProjectSpec) -> Iterator[Problem]:
+def _data_risk_warnings(sheet: Sheet, project: ProjectSpec) -> Iterator[Problem]:
     """Yield the settings with which an update can lose or corrupt the data in a volume."""
     for service in project.services:
         mounts = service.task.container.mounts
@@ -169,28 +175,33 @@ def _data_at_risk(sheet: Sheet, project: ProjectSpec) -> Iterator[Problem]:
             yield sheet.finding(path, message)
 
 
-def _is_told(sheet: Sheet, found: Finding) -> bool:
-    """Return whether it was said already, and better, that nobody knows this key."""
-    return found.is_unknown and sheet.is_noted(found.path)
+def _is_already_reported(sheet: Sheet, finding: Finding) -> bool:
+    """Return whether an unknown key already has a more specific error."""
+    return finding.is_unknown and sheet.is_noted(finding.path)
 
 
-def _problems(sheet: Sheet, found: Iterable[Finding]) -> tuple[Problem, ...]:
-    return _sorted(sheet.finding(each.path, each.message, each.hint) for each in found)
+def _problems(sheet: Sheet, items: Iterable[Finding]) -> tuple[Problem, ...]:
+    return _sort_problems(
+        sheet.finding(finding.path, finding.message, finding.hint) for finding in items
+    )
 
 
-def _sorted(problems: Iterable[Problem]) -> tuple[Problem, ...]:
+def _sort_problems(problems: Iterable[Problem]) -> tuple[Problem, ...]:
     """Return problems by position and path, each once; beyond a limit only how many."""
     unique = dict.fromkeys(problems)
-    found = sorted(unique, key=lambda each: (each.position or _LAST, each.path, each.message))
-    if len(found) <= FINDINGS_MAX:
-        return tuple(found)
-    rest = Problem(None, "", f"and {len(found) - FINDINGS_MAX} more", "correct these first")
-    return (*found[:FINDINGS_MAX], rest)
+    ordered = sorted(
+        unique,
+        key=lambda problem: (problem.position or _LAST_POSITION, problem.path, problem.message),
+    )
+    if len(ordered) <= FINDINGS_MAX:
+        return tuple(ordered)
+    rest = Problem(None, "", f"and {len(ordered) - FINDINGS_MAX} more", "correct these first")
+    return (*ordered[:FINDINGS_MAX], rest)
 
 
-def _unread(sheet: Sheet, refused: list[Finding]) -> list[Finding]:
-    """Return honoured keys that nothing has read: they would be dropped in silence."""
-    above = {each.path for each in refused}
+def _find_unread(sheet: Sheet, refused: list[Finding]) -> list[Finding]:
+    """Return supported keys that the conversion never read, so that none is silently dropped."""
+    above = {finding.path for finding in refused}
     left: list[Finding] = []
     for path in sheet.unread(sheet.view.config):
         row = row_of(path)
@@ -205,19 +216,19 @@ def _project(
 ) -> tuple[ProjectSpec, tuple[Build, ...]]:
     name = _name(root.at("name"))
     root.at("include").mark()
-    told = root.at("name").text() or name
+    raw_name = root.at("name").text() or name
     extensions = xdray.project_extensions(root.at(xdray.KEY))
     services = root.at("services").entries()
     awaited = awaited_ends(services, awaited_off)
     is_stack = is_stack or any(place.at("deploy").is_given for _, place in services)
     in_file = [
-        service_spec(place, told, is_stack=is_stack, awaited_by=awaited.get(key, ""))
+        service_spec(place, raw_name, is_stack=is_stack, awaited_by=awaited.get(key, ""))
         for key, place in services
     ]
     with_hooks = [
         with_jobs(place, spec) for (_, place), spec in zip(services, in_file, strict=True)
     ]
-    used = _used(root, in_file)
+    used = _used_sources(root, in_file)
 
     def given(section: str) -> list[tuple[str, Place]]:
         listed = root.at(section).entries()
@@ -226,10 +237,10 @@ def _project(
     project = ProjectSpec(
         name=name,
         services=tuple(sorted(chain.from_iterable(with_hooks), key=lambda each: each.name)),
-        networks=tuple(network(*each, told) for each in root.at("networks").entries()),
-        volumes=tuple(volume(*each, told) for each in root.at("volumes").entries()),
-        configs=tuple(config(*each, told) for each in given("configs")),
-        secrets=tuple(secret(*each, told) for each in given("secrets")),
+        networks=tuple(network(*each, raw_name) for each in root.at("networks").entries()),
+        volumes=tuple(volume(*each, raw_name) for each in root.at("volumes").entries()),
+        configs=tuple(config(*each, raw_name) for each in given("configs")),
+        secrets=tuple(secret(*each, raw_name) for each in given("secrets")),
         policy=extensions.policy,
         gang=extensions.gang,
         labels=extensions.labels,
@@ -240,34 +251,34 @@ def _project(
     for service in project.services:
         if service.name in names:
             _check_engine(root.at("services", service.name), service)
-    builds = (_build(service, told) for _, service in services)
+    builds = (_build(service, raw_name) for _, service in services)
     return project, tuple(build for build in builds if build is not None)
 
 
-def _used(root: Place, services: Iterable[ServiceSpec]) -> frozenset[str]:
+def _used_sources(root: Place, services: Iterable[ServiceSpec]) -> frozenset[str]:
     """Return the keys of the configs and secrets that services, their builds or routes name."""
-    found = {
+    sources = {
         each.source
         for service in services
         for each in (*service.task.container.configs, *service.task.container.secrets)
     }
-    found |= {route.certificate for service in services for route in service.dray.ingress}
+    sources |= {route.certificate for service in services for route in service.dray.ingress}
     for _, service in root.at("services").entries():
-        found |= {each.at("source").text() for each in service.at("build", "secrets").items()}
-    return frozenset(found)
+        sources |= {each.at("source").text() for each in service.at("build", "secrets").items()}
+    return frozenset(sources)
 
 
 def _check_engine(service: Place, spec: ServiceSpec) -> None:
-    """Note what every engine would refuse, where the file says it, unless that is wrong anyway."""
+    """Record what Docker would reject, with its position, unless it already has an error."""
     for path, message, hint in engine_problems(spec):
-        place = _mounted(service, path[1]) if path[0] == "volumes" else service.at(*path)
+        place = _find_mount(service, path[1]) if path[0] == "volumes" else service.at(*path)
         older = _OLDER_LIMITS.get(path[-1], "") if path[0] == "deploy" else ""
         place = service.at(older) if older and not place.is_given else place
         if place.path not in place.sheet.above_noted:
             place.fault(message, hint)
 
 
-def _mounted(service: Place, target: str) -> Place:
+def _find_mount(service: Place, target: str) -> Place:
     """Return the place of what is mounted on a target."""
     short = [each for each in service.at("tmpfs").items() if each.text().split(":")[0] == target]
     long = [each for each in service.at("volumes").items() if each.at("target").text() == target]
@@ -276,12 +287,12 @@ def _mounted(service: Place, target: str) -> Place:
 
 def _name(place: Place) -> str:
     """Return the project's name; one that the cluster does not take is a fault."""
-    told = place.text()
+    text = place.text()
     try:
-        return check_project_name(told)
+        return check_project_name(text)
     except DrayError as error:
         place.fault(error.message, error.hint)
-        return dns_label(told) or _NAMELESS
+        return dns_label(text) or _PLACEHOLDER_NAME
 
 
 def _build(service: Place, project: str) -> Build | None:

@@ -24,8 +24,8 @@ _FILE_MODE_MAX: Final = 0o7777
 
 def mounts(service: Place) -> tuple[Mount, ...]:
     """Return `volumes`, then `tmpfs`, in the file's order."""
-    listed = [_mount(item) for item in service.at("volumes").items()]
-    temporary = [_tmpfs(item) for item in _tmpfs_items(service.at("tmpfs"))]
+    listed = [_convert_mount(item) for item in service.at("volumes").items()]
+    temporary = [_parse_tmpfs(item) for item in _tmpfs_items(service.at("tmpfs"))]
     result = (*(mount for mount in listed if mount is not None), *temporary)
     _check_targets(service, result)
     return result
@@ -40,7 +40,7 @@ def _check_targets(service: Place, all_mounts: tuple[Mount, ...]) -> None:
         seen.add(target)
 
 
-def _mount(place: Place) -> Mount | None:
+def _convert_mount(place: Place) -> Mount | None:
     text = place.at("type").text()
     kind = _KINDS.get(text)
     if kind is None:
@@ -63,10 +63,10 @@ def _mount(place: Place) -> Mount | None:
         place.fault(f"a {text} mount needs a source", "add `source:`")
     if source and kind is MountKind.TMPFS:
         place.at("source").fault("a tmpfs mount takes no source")
-    bind = _bind(place.at("bind")) if kind is MountKind.BIND else None
+    bind = _bind_options(place.at("bind")) if kind is MountKind.BIND else None
     if kind is MountKind.VOLUME and source and place.at("bind", "selinux").value:
         # `name:/path:Z`: Docker labels the volume's files as it does those of a directory.
-        bind = BindOptions(selinux=_selinux(place.at("bind")))
+        bind = BindOptions(selinux=_selinux_label(place.at("bind")))
     return Mount(
         kind=kind,
         source=source,
@@ -74,7 +74,7 @@ def _mount(place: Place) -> Mount | None:
         read_only=place.at("read_only").flag(),
         consistency=place.at("consistency").text(),
         bind=bind,
-        volume=_volume(place.at("volume"))
+        volume=_volume_options(place.at("volume"))
         if kind in (MountKind.VOLUME, MountKind.CLUSTER)
         else None,
         tmpfs=_tmpfs_options(place.at("tmpfs")) if kind is MountKind.TMPFS else None,
@@ -92,23 +92,23 @@ def _ignore_foreign_options(place: Place, kind: str) -> None:
     place.mark()
 
 
-def _selinux(place: Place) -> str:
+def _selinux_label(place: Place) -> str:
     text = place.at("selinux").text()
     if text not in ("", "z", "Z"):
         place.at("selinux").fault(f"{text!r} is not an SELinux label", "write z or Z")
     return text
 
 
-def _bind(place: Place) -> BindOptions:
+def _bind_options(place: Place) -> BindOptions:
     return BindOptions(
         propagation=place.at("propagation").text(),
         create_host_path=place.at("create_host_path").flag(default=True),
-        selinux=_selinux(place),
+        selinux=_selinux_label(place),
         recursive=place.at("recursive").text(),
     )
 
 
-def _volume(place: Place) -> VolumeOptions | None:
+def _volume_options(place: Place) -> VolumeOptions | None:
     if not place.value:
         return None
     return VolumeOptions(
@@ -121,14 +121,16 @@ def _volume(place: Place) -> VolumeOptions | None:
 def _tmpfs_options(place: Place) -> TmpfsOptions | None:
     if not place.value:
         return None
-    return TmpfsOptions(size_bytes=place.at("size").maybe_size(), mode=_mode(place.at("mode")))
+    return TmpfsOptions(
+        size_bytes=place.at("size").maybe_size(), mode=_parse_file_mode(place.at("mode"))
+    )
 
 
 def _tmpfs_items(place: Place) -> list[Place]:
     return [place] if isinstance(place.value, str) else place.items()
 
 
-def _tmpfs(place: Place) -> Mount:
+def _parse_tmpfs(place: Place) -> Mount:
     """Return the mount of `/run` or `/run:size=64m,mode=1770`."""
     target, _, options = place.text().partition(":")
     if not target.startswith("/"):
@@ -138,7 +140,7 @@ def _tmpfs(place: Place) -> Mount:
     return Mount(MountKind.TMPFS, "", target, tmpfs=tmpfs)
 
 
-def _mode(place: Place) -> int | None:
+def _parse_file_mode(place: Place) -> int | None:
     """Return permissions: text is octal, as Docker Compose prints them; a number is itself."""
     if not place.is_given:
         return None
@@ -162,7 +164,7 @@ def file_mounts(place: Place, folder: str) -> tuple[FileMount, ...]:
 
 def _file_mount(place: Place, directory: str) -> FileMount:
     source = place.at("source").text()
-    mode = _mode(place.at("mode"))
+    mode = _parse_file_mode(place.at("mode"))
     return FileMount(
         source=source,
         target=posixpath.join(directory, place.at("target").text() or source),
