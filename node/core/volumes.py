@@ -83,7 +83,7 @@ def volume_plan(
 
 
 def volume_request(spec: VolumeSpec, project: str, cluster_id: ClusterId) -> VolumeRequest:
-    """Return how a project's volume is made, with the labels by which it is known again."""
+    """Return the request that creates a project's volume, with its ownership labels."""
     labels = {
         **dict(spec.labels),
         LABEL_VOLUME_CLUSTER: cluster_id,
@@ -113,5 +113,9 @@ def removable_volumes(
         cluster_id: The cluster.
     """
     wanted = frozenset(names)
-    own = {(LABEL_VOLUME_CLUSTER, str(cluster_id)), (LABEL_VOLUME_PROJECT, project)}
-    return tuple(each.name for each in volumes if each.name in wanted and own <= set(each.labels))
+    owner_labels = {(LABEL_VOLUME_CLUSTER, str(cluster_id)), (LABEL_VOLUME_PROJECT, project)}
+    return tuple(
+        volume.name
+        for volume in volumes
+        if volume.name in wanted and owner_labels <= set(volume.labels)
+    )

@@ -1,4 +1,4 @@
-"""Builds the container request for an attempt of a task. Pure."""
+"""Builds the runtime's container request (name, mounts, labels, environment) for a task attempt."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ class Work:
 
     @property
     def identity(self) -> ContainerIdentity:
-        """Whose container it is."""
+        """The cluster, task and attempt that the container belongs to."""
         return ContainerIdentity(self.cluster_id, self.task.task_id, self.attempt, self.task.slot)
 
     @property
@@ -114,7 +114,7 @@ def attempt_name(task_id: TaskId, slot: SlotKey, attempt: int) -> str:
 def unexplained_work(
     cluster_id: ClusterId, node_name: str, task_id: TaskId, slot: SlotKey, attempt: int
 ) -> Work:
-    """Return an attempt whose specification is not known; it is enough to stop its container."""
+    """Return a placeholder for an attempt with an unknown spec; enough to stop its container."""
     nothing = TaskTemplate(ContainerSpec(ImageOptions("")))
     revision = ServiceRevision(0)
     return Work(
@@ -176,15 +176,15 @@ def container_request(
             itself restarts a container. Empty: there is none.
     """
     if former:
-        mounts = tuple(each for each in mounts if not is_anonymous(each))
+        mounts = tuple(mount for mount in mounts if not is_anonymous(mount))
     template = work.entry.template
     security = replace(
         template.container.security,
-        pid_mode=_mode(template.container.security.pid_mode, work, shared),
-        ipc_mode=_mode(template.container.security.ipc_mode, work, shared),
+        pid_mode=_resolve_namespace_mode(template.container.security.pid_mode, work, shared),
+        ipc_mode=_resolve_namespace_mode(template.container.security.ipc_mode, work, shared),
     )
     slot = work.task.slot
-    # Docker refuses a host name where the UTS namespace is another container's or the machine's.
+    # Docker refuses a host name if the UTS namespace is another container's or the host's.
     has_name = network.name.startswith(("container:", "host")) or security.uts_mode == "host"
     # Programs ask Docker for their own container by their host name: it stays the engine's, the id.
     keeps_id = reaches_docker(template.container)
@@ -247,7 +247,7 @@ def device_requests(
     return tuple(named)
 
 
-def _mode(mode: str, work: Work, shared: Mapping[ServiceKey, str]) -> str:
+def _resolve_namespace_mode(mode: str, work: Work, shared: Mapping[ServiceKey, str]) -> str:
     if not mode.startswith(_SERVICE_MODE):
         return mode
     service = ServiceKey(work.task.slot.project, mode.removeprefix(_SERVICE_MODE))
@@ -264,8 +264,9 @@ def _environment(work: Work) -> dict[str, str]:
         "DRAY_SLOT": str(slot.slot),
         "DRAY_TASK": task.task_id,
         "DRAY_NODE": work.node_name,
-        # A fencing token: greater text for each later task of a slot, which is assigned when the
-        # last one is over. A store that compares them refuses the writer with the lower one.
+        # A fencing token: it sorts higher for each later task of a slot, which is assigned only
+        # after the previous one has ended. A store that compares tokens rejects the writer with the
+        # lower one.
         "DRAY_FENCE": f"{epoch.generation:08d}.{revision:016d}.{task.task_id}",
     }
 
@@ -282,7 +283,7 @@ def file_requests(work: Work) -> tuple[FileRequest, ...] | Refused:
     """Return the files that an attempt needs; refused if the leader did not send one."""
     container = work.entry.template.container
     known = {(ref.kind, ref.key): ref for ref in work.parts.contents}
-    found = []
+    requests = []
     for kind, mounts in (
         (ContentKind.CONFIG, container.configs),
         (ContentKind.SECRET, container.secrets),
@@ -295,5 +296,5 @@ def file_requests(work: Work) -> tuple[FileRequest, ...] | Refused:
                     Refusal.MOUNT_MISSING,
                     f"the {what} {mount.source} does not exist in the cluster",
                 )
-            found.append(FileRequest(ref, mount))
-    return tuple(found)
+            requests.append(FileRequest(ref, mount))
+    return tuple(requests)

@@ -1,8 +1,8 @@
-"""Answers users' calls on this node: each is a relay, one call to the leader.
+"""Serves user requests that the leader relays to this node: logs, exec, copies and port forwards.
 
-The leader requests a relay on the node's stream. The node opens it on a connection of its own and
-answers: log lines, a command, copies, ports, images, what gossip and DNS hold. Flow control is
-gRPC's: what the user does not read stops what is read here.
+The leader requests a relay on the node's stream. The node opens a separate gRPC call to the leader
+and responds there: log lines, command output, archives, forwarded ports, images, or gossip and DNS
+state. gRPC provides backpressure: if the user stops reading, so does the node.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ RELAYS_MAX: Final = 64  # relays of one node at once
 MEMBERS_MAX: Final = 1_000  # members in one message
 TERMINAL_SIGNALS: Final = {"SIGINT": b"\x03", "SIGQUIT": b"\x1c", "SIGTSTP": b"\x1a"}
 LINE_BYTES: Final = 100  # size of a line's message without the line
-END_WITHIN_S: Final = 5.0  # limit for the user's side to read the end
+END_WITHIN_S: Final = 5.0  # for the user's side to read the final message
 QUEUE_LINES_MAX: Final = 256  # lines that wait to be sent
 
 
@@ -125,19 +125,19 @@ class Relays:
         self._parts = parts
         self._certificate = certificate
         self._insecure = insecure
-        self._asked: asyncio.Queue[tuple[node_pb2.OpenRelay, HostPort]] = asyncio.Queue(RELAYS_MAX)
+        self._queued: asyncio.Queue[tuple[node_pb2.OpenRelay, HostPort]] = asyncio.Queue(RELAYS_MAX)
         self._count = 0
 
     def open(self, message: node_pb2.OpenRelay, connection: Connection) -> None:
         """Queue a relay to be opened; beyond the limit it is dropped, and its user times out."""
         with contextlib.suppress(asyncio.QueueFull):
-            self._asked.put_nowait((message, connection.address))
+            self._queued.put_nowait((message, connection.address))
 
     async def run(self) -> None:
         """Serve relays until cancelled."""
         async with asyncio.TaskGroup() as group:
             while True:
-                message, address = await self._asked.get()
+                message, address = await self._queued.get()
                 if self._count >= RELAYS_MAX:
                     self._parts.log.warning("too many relays", count=self._count)
                     continue
@@ -161,7 +161,7 @@ class Relays:
 
 
 class _Relay:
-    """One relay."""
+    """One relayed request, on its own gRPC call."""
 
     def __init__(self, parts: RelayParts, call: Any) -> None:
         self._parts = parts
@@ -183,7 +183,7 @@ class _Relay:
         await self._call.write(node_pb2.RelayRequest(hello=hello))
         end = node_pb2.RelayEnd()
         try:
-            await self._answer(message)
+            await self._dispatch(message)
         except DrayError as error:
             end.error.CopyFrom(error_to_proto(error))
             end.code = error.code.value
@@ -193,7 +193,7 @@ class _Relay:
             await self._call.done_writing()
             async with asyncio.timeout(END_WITHIN_S):
                 if self._reading is None:
-                    await self._read_out()
+                    await self._drain_input()
                 else:
                     await asyncio.wait({self._reading})
         finally:
@@ -201,7 +201,7 @@ class _Relay:
                 self._reading.cancel()
                 await asyncio.wait({self._reading})
 
-    async def _answer(self, message: node_pb2.OpenRelay) -> None:
+    async def _dispatch(self, message: node_pb2.OpenRelay) -> None:
         match from_proto(message, OpenRelay, name="relay"):
             case OpenRelay(logs=LogQuery() as query):
                 await self._logs(query)
@@ -218,23 +218,23 @@ class _Relay:
                 await self._send(dns=to_proto(answer, node_pb2.DnsAnswer))
             case OpenRelay(load_image=ImageIdentity() as image):
                 await self._parts.runtime.load_image(
-                    image.reference, image.image_id, self._archive()
+                    image.reference, image.image_id, self._receive_archive()
                 )
             case OpenRelay(fetch_image=ImageFetch() as wanted):
-                await self._until_read_ends(self._fetch(wanted), self._read_out())
+                await self._run_until_closed(self._fetch(wanted), self._drain_input())
             case OpenRelay(inspect_images=ImageQuery() as images):
-                await self._until_read_ends(self._inspect_images(images), self._read_out())
+                await self._run_until_closed(self._inspect_images(images), self._drain_input())
             case OpenRelay(save_image=ImageLookup() as lookup):
-                await self._until_read_ends(self._save_image(lookup), self._read_out())
+                await self._run_until_closed(self._save_image(lookup), self._drain_input())
             case OpenRelay(connect=PortTarget() as wanted):
                 await self._connect(wanted)
             case OpenRelay(storage=StorageQuery() as asked):
-                found = await self._parts.runtime.storage(with_sizes=asked.with_sizes)
-                for part in parts_of(found):
+                listing = await self._parts.runtime.storage(with_sizes=asked.with_sizes)
+                for part in parts_of(listing):
                     await self._send(storage=to_proto(part, node_pb2.StorageAnswer))
             case OpenRelay(remove_storage=StorageRemoval() as removal):
-                async for done in removed(self._parts.runtime, removal):
-                    await self._send(removed=to_proto(done, node_pb2.StorageRemoved))
+                async for result in removed(self._parts.runtime, removal):
+                    await self._send(removed=to_proto(result, node_pb2.StorageRemoved))
             case OpenRelay(usage=UsageQuery() as asked_usage):
                 history = self._parts.usage.history(asked_usage)
                 await self._send(usage=to_proto(history, node_pb2.UsageHistory))
@@ -247,7 +247,7 @@ class _Relay:
     async def _send(self, **message: Any) -> None:
         await self._call.write(node_pb2.RelayRequest(**message))
 
-    def _running(self, target: TaskTarget) -> TaskState:
+    def _find_running_task(self, target: TaskTarget) -> TaskState:
         """Return the running task that a target names.
 
         Raises:
@@ -260,20 +260,20 @@ class _Relay:
             and state.container_id
         ]
         if target.task_id:
-            found = [state for state in states if state.task_id == target.task_id]
+            matches = [state for state in states if state.task_id == target.task_id]
             name = f"task {target.task_id}"
         else:
             name = f"{target.project}/{target.service}"
             name += f".{target.slot}" if target.slot else ""
-            found = [
+            matches = [
                 state
                 for state in states
                 if (state.slot.project, state.slot.service) == (target.project, target.service)
                 and target.slot in (0, state.slot.slot)
             ]
-        if not found:
+        if not matches:
             raise NotFound(f"no container of {name} runs on this node", hint="see `dray ps`")
-        return min(found, key=lambda state: state.slot)
+        return min(matches, key=lambda state: state.slot)
 
     # ---- logs ------------------------------------------------------------------------------------
 
@@ -286,16 +286,16 @@ class _Relay:
             *(query, cluster_id, agent.tasks, self._parts.runtime, self._parts.clock),
             *(agent.followed, agent.outputs),
         )
-        await self._until_read_ends(self._send_lines(reader), self._read_out())
+        await self._run_until_closed(self._send_lines(reader), self._drain_input())
 
     async def _send_lines(self, reader: LogReader) -> None:
         """Send lines at once, all that are available in one message."""
         queue: asyncio.Queue[LogLine | LogNotice | None] = asyncio.Queue(QUEUE_LINES_MAX)
-        reading = asyncio.create_task(_fill(queue, reader))
+        reading = asyncio.create_task(_fill_queue(queue, reader))
         try:
             is_over = False
             while not is_over:
-                items = [await _next(queue, reading)]
+                items = [await _next_item(queue, reading)]
                 size_bytes = 0
                 while not queue.empty() and size_bytes < CHUNK_BYTES_MAX // 2:
                     last = items[-1]
@@ -315,7 +315,7 @@ class _Relay:
         if batch:
             await self._send(log_lines=to_proto(LogLines(tuple(batch)), node_pb2.LogLines))
 
-    async def _until_read_ends(
+    async def _run_until_closed(
         self, work: Coroutine[None, None, None], reading: Coroutine[None, None, None]
     ) -> None:
         """Run `work` until it is done, or the user's side ends the call; raise its failure."""
@@ -331,7 +331,7 @@ class _Relay:
             working.cancel()
             await asyncio.wait({working})
 
-    async def _read_out(self) -> None:
+    async def _drain_input(self) -> None:
         with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
             while await self._call.read() is not grpc.aio.EOF:
                 continue
@@ -339,13 +339,13 @@ class _Relay:
     # ---- commands --------------------------------------------------------------------------------
 
     async def _exec(self, start: ExecStart) -> None:
-        state = self._running(start.target)
+        state = self._find_running_task(start.target)
         size = start.size
         request = ExecRequest(
             start.command,
             user=start.user,
             working_dir=start.working_dir,
-            environment=tuple(_variable(text) for text in start.environment),
+            environment=tuple(_parse_variable(text) for text in start.environment),
             tty=start.tty,
             stdin=start.stdin,
             privileged=start.privileged,
@@ -353,7 +353,7 @@ class _Relay:
         )
         async with self._parts.runtime.exec(state.container_id, request) as session:
             await self._output(ExecOutput(started=True))
-            await self._until_read_ends(self._send_output(session), self._feed(session, request))
+            await self._run_until_closed(self._send_output(session), self._feed(session, request))
 
     async def _send_output(self, session: ExecSession) -> None:
         async for stream, data in session.output():
@@ -369,18 +369,18 @@ class _Relay:
         while (response := await self._call.read()) is not grpc.aio.EOF:
             if response.WhichOneof("message") != "exec_input":
                 raise PeerMisbehaved("this connection already runs a command")
-            said = from_proto(response.exec_input, ExecInput, name="exec_input")
-            if said.stdin is not None:
+            exec_input = from_proto(response.exec_input, ExecInput, name="exec_input")
+            if exec_input.stdin is not None:
                 with contextlib.suppress(
                     Unavailable
                 ):  # the command ended without reading all input
-                    await session.write(said.stdin)
-            elif said.stdin_end:
+                    await session.write(exec_input.stdin)
+            elif exec_input.stdin_end:
                 await session.close_input()
-            elif said.resize is not None:
-                await session.resize(said.resize.columns, said.resize.rows)
-            elif said.signal is not None:
-                await self._signal(session, request, said.signal)
+            elif exec_input.resize is not None:
+                await session.resize(exec_input.resize.columns, exec_input.resize.rows)
+            elif exec_input.signal is not None:
+                await self._signal(session, request, exec_input.signal)
 
     async def _signal(self, session: ExecSession, request: ExecRequest, name: str) -> None:
         """Send a signal: as a key of the terminal if there is one, otherwise to the process."""
@@ -392,20 +392,20 @@ class _Relay:
     # ---- ports ----------------------------------------------------------------------------------
 
     async def _connect(self, wanted: PortTarget) -> None:
-        state = self._running(wanted.target)
+        state = self._find_running_task(wanted.target)
         container = await self._parts.runtime.inspect(state.container_id)
         if container is None:
             raise NotFound("the container has ended", hint="see `dray ps`")
         async with connection(container, wanted.port) as (reader, writer):
             await self._send(archive=b"")
-            await self._until_read_ends(self._send_received(reader), self._pass_on(writer))
+            await self._run_until_closed(self._send_received(reader), self._forward_input(writer))
 
     async def _send_received(self, reader: asyncio.StreamReader) -> None:
         with contextlib.suppress(ConnectionError):  # a reset is an end, too
             while data := await reader.read(CHUNK_BYTES_MAX):
                 await self._send(archive=data)
 
-    async def _pass_on(self, writer: asyncio.StreamWriter) -> None:
+    async def _forward_input(self, writer: asyncio.StreamWriter) -> None:
         """Write what the user sends to a connection until the user ends the call."""
         while (response := await self._call.read()) is not grpc.aio.EOF:
             with contextlib.suppress(ConnectionError):  # the other direction tells of its end
@@ -423,10 +423,10 @@ class _Relay:
             options.is_manifest or (options.is_exact and await volumes.is_readable(volume))
         ):
             sending = self._send_volume(volume, is_manifest=options.is_manifest)
-            await self._until_read_ends(sending, self._read_out())
+            await self._run_until_closed(sending, self._drain_input())
             return
         async with (
-            self._place(options) as (container_id, path),
+            self._open_copy_target(options) as (container_id, path),
             self._parts.runtime.read_archive(
                 container_id, path, follow_link=options.follow_links
             ) as chunks,
@@ -446,30 +446,30 @@ class _Relay:
         if options.volume is not None and options.volume.is_emptied:
             cluster_id = self._parts.agent.cluster_id
             assert cluster_id is not None
-            await self._parts.volumes.replace(options.volume, cluster_id, self._archive())
+            await self._parts.volumes.replace(options.volume, cluster_id, self._receive_archive())
             return
         async with (
-            self._place(options) as (container_id, path),
-            spooled(self._archive(), self._parts.agent.directory) as archive,
+            self._open_copy_target(options) as (container_id, path),
+            spooled(self._receive_archive(), self._parts.agent.directory) as archive,
         ):
             await self._parts.runtime.write_archive(container_id, path, archive)
 
     @contextlib.asynccontextmanager
-    async def _place(self, options: CopyOptions) -> AsyncIterator[tuple[str, str]]:
-        """Give the container and the path in it that a copy is about.
+    async def _open_copy_target(self, options: CopyOptions) -> AsyncIterator[tuple[str, str]]:
+        """Yield the container and the path in it that a copy refers to.
 
         Raises:
             NotFound: There is none, or the project has no such volume.
         """
         if options.volume is None:
-            yield self._running(options.target).container_id, options.path
+            yield self._find_running_task(options.target).container_id, options.path
             return
         await self._parts.volumes.check_project(options.volume)
         with self._parts.volumes.lock(options.volume.name):
             async with self._parts.runtime.open_volume(options.volume.name) as container_id:
                 yield container_id, posixpath.join(VOLUME_PATH, options.path.lstrip("/"))
 
-    async def _archive(self) -> AsyncIterator[bytes]:
+    async def _receive_archive(self) -> AsyncIterator[bytes]:
         """Yield the archive that the user sends.
 
         Raises:
@@ -489,8 +489,8 @@ class _Relay:
     async def _fetch(self, image: ImageFetch) -> None:
         async with contextlib.aclosing(fetched(self._parts.runtime, image)) as pull:
             async for progress in pull:
-                told = to_proto(progress_of(image.reference, progress), node_pb2.PullProgress)
-                await self._send(pull=told)
+                message = to_proto(progress_of(image.reference, progress), node_pb2.PullProgress)
+                await self._send(pull=message)
 
     async def _inspect_images(self, query: ImageQuery) -> None:
         async with contextlib.aclosing(inspect_images(self._parts.runtime, query)) as images:
@@ -507,13 +507,13 @@ class _Relay:
     async def _members(self) -> None:
         now_s = self._parts.clock.monotonic_s()
         view = self._parts.discovery.view()
-        members = [_member(each, now_s) for each in view.members()]
+        members = [_to_gossip_member(member, now_s) for member in view.members()]
         for first in range(0, max(len(members), 1), MEMBERS_MAX):
             answer = MembersAnswer(tuple(members[first : first + MEMBERS_MAX]))
             await self._send(members=to_proto(answer, node_pb2.MembersAnswer))
 
 
-async def _fill(queue: asyncio.Queue[LogLine | LogNotice | None], reader: LogReader) -> None:
+async def _fill_queue(queue: asyncio.Queue[LogLine | LogNotice | None], reader: LogReader) -> None:
     """Put what a reader yields into a queue, and None at its end."""
     async with contextlib.aclosing(reader.items()) as items:
         async for item in items:
@@ -521,10 +521,10 @@ async def _fill(queue: asyncio.Queue[LogLine | LogNotice | None], reader: LogRea
     await queue.put(None)
 
 
-async def _next(
+async def _next_item(
     queue: asyncio.Queue[LogLine | LogNotice | None], filling: asyncio.Task[None]
 ) -> LogLine | LogNotice | None:
-    """Return the next item; raise what ended the filling, once all before it was taken."""
+    """Return the next item; once the queue is drained, raise the producer's exception."""
     getting = asyncio.create_task(queue.get())
     both: set[asyncio.Task[Any]] = {getting, filling}
     try:
@@ -537,13 +537,13 @@ async def _next(
         getting.cancel()
 
 
-def _variable(text: str) -> tuple[str, str]:
+def _parse_variable(text: str) -> tuple[str, str]:
     """Return the name and value of a variable."""
     name, _, value = text.partition("=")
     return name, value
 
 
-def _member(member: Member, now_s: float) -> GossipMember:
+def _to_gossip_member(member: Member, now_s: float) -> GossipMember:
     """Return a member for users, with ages instead of times."""
     contact = member.last_contact_at_s
     return GossipMember(

@@ -1,7 +1,8 @@
-"""Reports to the leader, with one loop for each kind of report.
+"""Sends the node's status reports (tasks, usage, faults, volumes, probe results) to the leader.
 
-A new stream starts with complete reports (`is_complete`), followed by changes. Each loop remembers
-what it has sent on this stream; the loops are started again to send everything again.
+Each kind of report has its own loop. A new stream starts with complete reports (`is_complete`),
+followed by deltas. Each loop remembers what it has sent on this stream, so restarting the loops
+resends everything.
 """
 
 from __future__ import annotations
@@ -54,14 +55,14 @@ Send = Callable[[Up], Awaitable[None]]
 
 
 class Machine(Protocol):
-    """Measures the machine and its tasks."""
+    """Provides the latest measurements of the host and its tasks."""
 
     def capacity(self) -> NodeCapacity:
-        """Return the machine's capacity for tasks, as last measured."""
+        """Return the host's capacity for tasks, as last measured."""
         ...
 
     def node_usage(self) -> NodeUsage:
-        """Return the machine's usage, as last measured."""
+        """Return the host's usage, as last measured."""
         ...
 
     def task_usages(self) -> tuple[TaskUsage, ...]:
@@ -82,11 +83,11 @@ class Reports:
         clock: Clock,
         requests: Callable[[], Sequence[RouteRequests]] = tuple,
     ) -> None:
-        """Report on these parts; `requests` returns what the proxy has answered."""
+        """Report on these components; `requests` returns the ingress proxy's counters."""
         self._agent = agent
         self._discovery = discovery
         self._runtime = runtime
-        self._machine = machine
+        self._monitor = machine
         self._faults = faults
         self._clock = clock
         self._requests = requests
@@ -132,7 +133,7 @@ class Reports:
         attempts: Sequence[AttemptReport] = (),
         forgotten: Sequence[TaskId] = (),
     ) -> AttemptReports:
-        pulls = tuple(progress_of(*each) for each in self._agent.pulls.items())
+        pulls = tuple(progress_of(*pull) for pull in self._agent.pulls.items())
         sent_unix_s = self._clock.unix_s()
         return AttemptReports(is_complete, tuple(attempts), tuple(forgotten), pulls, sent_unix_s)
 
@@ -151,22 +152,22 @@ class Reports:
         number = -1
         while True:
             number = await tasks.persisted.wait(number)
-            found = tuple(
+            orphans = tuple(
                 Orphan(task_id, tasks.states[task_id].slot, tasks.reports[task_id])
                 for task_id in sorted(tasks.orphans)
                 if task_id in tasks.reports
             )
-            if found != sent:
-                await send(OrphanReport(found))
-                sent = found
+            if orphans != sent:
+                await send(OrphanReport(orphans))
+                sent = orphans
 
     async def _usage(self, send: Send) -> None:
         tasks_sent: dict[TaskId, TaskUsage] = {}
         node_sent: NodeUsage | None = None
         capacity_sent: NodeCapacity | None = None
         for number in itertools.count():
-            tasks = {usage.task_id: usage for usage in self._machine.task_usages()}
-            node, capacity = self._machine.node_usage(), self._machine.capacity()
+            tasks = {usage.task_id: usage for usage in self._monitor.task_usages()}
+            node, capacity = self._monitor.node_usage(), self._monitor.capacity()
             # A task that is gone can only be reported by a complete list.
             is_complete = number == 0 or not tasks_sent.keys() <= tasks.keys()
             changed = [u for t, u in tasks.items() if is_complete or tasks_sent.get(t) != u]
@@ -186,7 +187,7 @@ class Reports:
         while True:
             now = self._requests()
             known = set(map(id, sent or ()))  # a count that changes is another object
-            changed = tuple(each for each in now if id(each) not in known)
+            changed = tuple(counts for counts in now if id(counts) not in known)
             if sent is None or changed:
                 await send(RequestReport(changed))
             sent = now
@@ -217,12 +218,12 @@ class Reports:
             cluster_id = self._agent.cluster_id
             assert cluster_id is not None
             try:
-                found = await self._runtime.volumes((LABEL_VOLUME_CLUSTER, cluster_id))
+                volumes = await self._runtime.volumes((LABEL_VOLUME_CLUSTER, cluster_id))
             except (Unavailable, DeadlineExceeded):
-                found = None
-            if found is not None and found != sent:
-                await send(VolumeReport(True, tuple(map(_node_volume, found))))
-                sent = found
+                volumes = None
+            if volumes is not None and volumes != sent:
+                await send(VolumeReport(True, tuple(map(_node_volume, volumes))))
+                sent = volumes
             number = self._agent.volumes_changed.number
             try:
                 async with asyncio.timeout(VOLUMES_EVERY_S):
@@ -232,7 +233,7 @@ class Reports:
 
 
 def progress_of(reference: str, progress: runtime_interface.PullProgress) -> PullProgress:
-    """Return the progress of an image pull as the leader is told it."""
+    """Convert the progress of an image pull to the message for the leader."""
     total_bytes = progress.bytes_total if progress.has_sizes else 0
     return PullProgress(reference, progress.bytes_done, total_bytes)
 

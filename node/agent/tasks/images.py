@@ -1,4 +1,4 @@
-"""Brings the image of a task to the node: from the engine, its registry, or another node."""
+"""Obtains a task's image from the local engine, its registry or, as a fallback, another node."""
 
 from __future__ import annotations
 
@@ -100,11 +100,11 @@ class TaskImages:
     async def _find_local(self, image: ImageOptions) -> Pulled | Refused:
         """Return the image if it was pulled or copied before."""
         never = replace(image, pull_policy=PullPolicy.NEVER)
-        found = await self._runtime.pull(never)
-        if isinstance(found, Pulled) or "@" not in image.reference:
-            return found
+        local = await self._runtime.pull(never)
+        if isinstance(local, Pulled) or "@" not in image.reference:
+            return local
         copy = await self._runtime.pull(replace(never, reference=copy_reference(image.reference)))
-        return copy if isinstance(copy, Pulled) else found
+        return copy if isinstance(copy, Pulled) else local
 
     async def _pull_or_copy(
         self,
@@ -152,15 +152,15 @@ class TaskImages:
         """
         image = work.entry.template.container.image
         async with self._copying.setdefault(image.reference, asyncio.Lock()):
-            if isinstance(found := await self._find_local(image), Pulled):
-                return found
+            if isinstance(local := await self._find_local(image), Pulled):
+                return local
             async with contextlib.aclosing(peer(work.task.task_id)) as pieces:
                 first = await anext(pieces, b"")
                 archive = _with_progress(first, pieces, progress)
                 await self._runtime.import_image(copy_reference(image.reference), archive)
-            if isinstance(found := await self._find_local(image), Refused):
-                raise NotFound(found.message)
-            return found
+            if isinstance(local := await self._find_local(image), Refused):
+                raise NotFound(local.message)
+            return local
 
 
 async def _with_progress(

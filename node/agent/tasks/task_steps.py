@@ -1,7 +1,7 @@
-"""Carries out the commands of a task's state machine: pull, create, start, watch, stop, clean up.
+"""Executes the commands of a task's state machine: pull, create, start, watch, stop, clean up.
 
-Each step is idempotent and looks before it acts: it is repeated after the engine was unreachable,
-and by the next daemon when this one is killed in the middle.
+Each step is idempotent and checks the current state first. It is retried after the engine was
+unreachable, and by the next daemon if this one is killed in the middle.
 """
 
 from __future__ import annotations
@@ -78,8 +78,8 @@ PLATFORM_FAILURE_S: Final = 5.0  # a program for another processor fails at once
 
 
 @dataclass(frozen=True, slots=True)
-class _Ahead:
-    """A container that is made before its attempt begins.
+class _Precreated:
+    """A container that is created in advance of its attempt, to speed up a restart.
 
     Attributes:
         work: The attempt.
@@ -92,7 +92,7 @@ class _Ahead:
     making: asyncio.Task[Event | None]
 
 
-def _needs_nothing(work: Work, state: TaskState) -> bool:
+def _can_precreate(work: Work, state: TaskState) -> bool:
     """Return whether the next container waits neither for a registry nor for another container."""
     is_local = is_local_enough(work.entry.template.container.image)
     return is_local and bool(state.image_digest) and not services_shared_with(work)
@@ -110,15 +110,15 @@ class LocalServices(Protocol):
         ...
 
     async def may_run(self, work: Work) -> bool:
-        """Return whether a container may start now: not a singleton's without a grant."""
+        """Return whether a container may start now; a singleton needs a lease."""
         ...
 
     def has_lapsed(self, task_id: TaskId) -> bool:
-        """Return whether a singleton was ended because its grant ran out."""
+        """Return whether a singleton was killed because its lease expired."""
         ...
 
     async def withdrawn(self, service: ServiceKey) -> bool:
-        """Wait until clients have stopped using withdrawn endpoints; return whether others are."""
+        """Wait until clients stop using withdrawn endpoints; return whether others remain."""
         ...
 
     def process_ended(self, container_id: str, *, may_return: bool) -> None:
@@ -126,7 +126,7 @@ class LocalServices(Protocol):
         ...
 
     def begin(self, step: Coroutine[None, None, Event | None]) -> asyncio.Task[Event | None]:
-        """Carry out a step beside the tasks."""
+        """Run a step in the background."""
         ...
 
 
@@ -166,7 +166,7 @@ class Steps:
         self._anonymous = AnonymousVolumes(runtime, self._images, services.tasks_of, volume_made)
         self._keep_output = keep_output
         self._volume_made = volume_made
-        self._read_out = read_out
+        self._wait_for_readers = read_out
         self._platforms = platforms
         self._docker_sockets = docker_sockets
         self._runtime = runtime
@@ -174,11 +174,13 @@ class Steps:
         self._contents = contents
         self._services = services
         self._clock = clock
-        self._ahead: dict[TaskId, _Ahead] = {}
+        self._precreated: dict[TaskId, _Precreated] = {}
 
     async def pull(self, work: Work, progress: Callable[[PullProgress], None]) -> Event:
         """Bring the image to the node."""
-        if (ahead := self._ahead.get(work.task.task_id)) and ahead.work.attempt == work.attempt:
+        if (
+            ahead := self._precreated.get(work.task.task_id)
+        ) and ahead.work.attempt == work.attempt:
             return ImageReady(ahead.image_digest)
         image = work.entry.template.container.image
         if not image.reference:  # an adopted container whose service no assignment has described
@@ -199,55 +201,55 @@ class Steps:
 
     async def create(self, work: Work) -> Event:
         """Make volumes, files, addresses and the container, or find the container."""
-        made = await self._taken_ahead(work)
-        if isinstance(made, ContainerCreated):
-            return made
-        former = replace(work, attempt=work.attempt - 1)
-        before = await self.find(former) if former.attempt else None
+        precreated = await self._take_precreated(work)
+        if isinstance(precreated, ContainerCreated):
+            return precreated
+        previous = replace(work, attempt=work.attempt - 1)
+        before = await self.find(previous) if previous.attempt else None
         return await self._create(work, before.container_id if before is not None else "")
 
-    def _create_ahead(self, work: Work, former: TaskState) -> None:
-        """Begin to create the next container while the engine still tidies up after the last."""
-        making = self._services.begin(self._created_ahead(work, former.container_id))
-        self._ahead[work.task.task_id] = _Ahead(work, former.image_digest, making)
+    def _start_precreate(self, work: Work, former: TaskState) -> None:
+        """Start creating the next container while the engine still cleans up the previous one."""
+        making = self._services.begin(self._precreate(work, former.container_id))
+        self._precreated[work.task.task_id] = _Precreated(work, former.image_digest, making)
 
-    async def _created_ahead(self, work: Work, former: str) -> Event | None:
-        with contextlib.suppress(DrayError):  # `create` tries again in its turn
+    async def _precreate(self, work: Work, former: str) -> Event | None:
+        with contextlib.suppress(DrayError):  # `create` retries later
             return await self._create(work, former)
         return None
 
-    async def _taken_ahead(self, work: Work) -> Event | None:
-        """Return what was made ahead for an attempt, if anything was."""
-        ahead = self._ahead.get(work.task.task_id)
+    async def _take_precreated(self, work: Work) -> Event | None:
+        """Return the result of creating an attempt's container in advance, if there is one."""
+        ahead = self._precreated.get(work.task.task_id)
         if ahead is None:
             return None
         making = ahead.making
         await asyncio.wait({making})  # it is not cancelled with this: it might take effect anyway
-        self._ahead.pop(work.task.task_id, None)
+        self._precreated.pop(work.task.task_id, None)
         if making.cancelled() or making.exception() is not None:
             return None  # the node's tasks have begun again since
         return making.result() if ahead.work.attempt == work.attempt else None
 
     async def drop_ahead(self, work: Work) -> None:
-        """Remove what was made for an attempt that never comes."""
-        made = await self._taken_ahead(replace(work, attempt=work.attempt + 1))
-        if isinstance(made, ContainerCreated):
-            await self._runtime.remove(made.container_id)
+        """Remove a container that was created in advance for an attempt that will not run."""
+        precreated = await self._take_precreated(replace(work, attempt=work.attempt + 1))
+        if isinstance(precreated, ContainerCreated):
+            await self._runtime.remove(precreated.container_id)
 
     async def _create(self, work: Work, former: str) -> Event:
         """Create a container.
 
         Args:
             work: Its attempt.
-            former: The container of the attempt before; empty: there is none. It is not asked for
-                here: while the engine tidies up after a container, it does not answer about it.
+            former: The previous attempt's container; empty if there is none. It is not looked up
+                here, because the engine does not respond about a container while cleaning it up.
         """
         values = placeholders(work, await self._platforms.of_node())
         filled = with_placeholders(work, values)
         if isinstance(filled, Refused):
             return StepRefused(filled)
         work = filled
-        volumes = await self._volumes(work, is_again=bool(former))
+        volumes = await self._ensure_volumes(work, is_again=bool(former))
         if isinstance(volumes, Refused):
             return StepRefused(volumes)
         requests = file_requests(work)
@@ -275,7 +277,7 @@ class Steps:
         if isinstance(attached, AttachRefused):
             refused = Refused(Refusal.ADDRESS_TAKEN, attached.message, attached.retryable)
             return StepRefused(refused)
-        mounts = await self._with_docker(work, volumes.mounts)
+        mounts = await self._replace_docker_socket(work, volumes.mounts)
         request = container_request(
             work,
             attached.network,
@@ -285,23 +287,25 @@ class Steps:
             # Docker loses track of a volume's user if it is both inherited and mounted by name.
             former="" if anonymous.names else former,
         )
-        made = await self._images.create(request)
-        if isinstance(made, Refused) and made.refusal is Refusal.NAME_TAKEN:
-            found = await self.find(work)
-            made = Created(found.container_id) if found is not None else made
-        if isinstance(made, Refused):
-            return StepRefused(made)
+        created = await self._images.create(request)
+        if isinstance(created, Refused) and created.refusal is Refusal.NAME_TAKEN:
+            existing = await self.find(work)
+            created = Created(existing.container_id) if existing is not None else created
+        if isinstance(created, Refused):
+            return StepRefused(created)
         remark = NOT_SERVED if mounts is None else anonymous.remark
-        if made.dropped:
-            remark = f"this machine does not support {', '.join(made.dropped)}"
-        return ContainerCreated(made.container_id, attached.address, attached.address6, remark)
+        if created.dropped:
+            remark = f"this machine does not support {', '.join(created.dropped)}"
+        return ContainerCreated(created.container_id, attached.address, attached.address6, remark)
 
-    async def _with_docker(self, work: Work, mounts: tuple[Mount, ...]) -> tuple[Mount, ...] | None:
+    async def _replace_docker_socket(
+        self, work: Work, mounts: tuple[Mount, ...]
+    ) -> tuple[Mount, ...] | None:
         """Return mounts with the cluster's Docker API for Docker's socket; None: it is not here."""
         sockets, spec = self._docker_sockets, work.entry.template.container
         return mounts if sockets is None else await asyncio.to_thread(sockets.mounts, spec, mounts)
 
-    async def _volumes(self, work: Work, *, is_again: bool) -> VolumePlan | Refused:
+    async def _ensure_volumes(self, work: Work, *, is_again: bool) -> VolumePlan | Refused:
         """Make the volumes of a task; those that its last container had stay as they are."""
         plan = volume_plan(work.entry.template.container.mounts, work.parts, work.cluster_id)
         if isinstance(plan, Refused):
@@ -324,17 +328,17 @@ class Steps:
         return plan
 
     async def _attach(self, work: Work, shared: dict[ServiceKey, str]) -> Attached | AttachRefused:
-        own = own_network(work, shared)
-        if own is not None:
-            return Attached(own)
+        network = own_network(work, shared)
+        if network is not None:
+            return Attached(network)
         return await self._network.attach(
             work.task, work.entry.template, work.parts, work.entry.ports
         )
 
     async def find(self, work: Work) -> Container | None:
         """Return the attempt's container, found by name and labels; None: there is none."""
-        found = await self._runtime.inspect(container_name(work))
-        return found if found is not None and found.identity == work.identity else None
+        container = await self._runtime.inspect(container_name(work))
+        return container if container is not None and container.identity == work.identity else None
 
     # ---- start -----------------------------------------------------------------------------------
 
@@ -342,24 +346,24 @@ class Steps:
         """Start the container and run its post_start hooks."""
         if not await self._services.may_run(work):
             return StepRefused(Refused(Refusal.OTHER, NOT_GRANTED, retryable=True))
-        done = await self._runtime.start(state.container_id)
-        if isinstance(done, Refused) and self._services.has_lapsed(work.task.task_id):
-            done = Refused(Refusal.OTHER, NOT_GRANTED, retryable=True)  # ended while it started
-        if isinstance(done, Refused):
+        result = await self._runtime.start(state.container_id)
+        if isinstance(result, Refused) and self._services.has_lapsed(work.task.task_id):
+            result = Refused(Refusal.OTHER, NOT_GRANTED, retryable=True)  # ended while it started
+        if isinstance(result, Refused):
             remark = self._platforms.remark(state.image_digest)
-            if remark and done.refusal is Refusal.COMMAND_NOT_EXECUTABLE:
-                done = replace(done, message=f"{remark}: {done.message}")
-            return StepRefused(done)
-        assert isinstance(done, Started)
+            if remark and result.refusal is Refusal.COMMAND_NOT_EXECUTABLE:
+                result = replace(result, message=f"{remark}: {result.message}")
+            return StepRefused(result)
+        assert isinstance(result, Started)
         for hook in work.entry.template.container.post_start:
             failure = await run_hook(self._runtime, state.container_id, hook)
             if failure:
                 return HookFailed(f"post_start `{' '.join(hook.command)}` {failure}")
-        found = await self._runtime.inspect(state.container_id)
-        if found is None:
+        container = await self._runtime.inspect(state.container_id)
+        if container is None:
             return ContainerGone()
-        started_unix_s = found.started_unix_s or self._clock.unix_s()
-        return ContainerStarted(started_unix_s, found.health, found.check_failure)
+        started_unix_s = container.started_unix_s or self._clock.unix_s()
+        return ContainerStarted(started_unix_s, container.health, container.check_failure)
 
     # ---- watch -----------------------------------------------------------------------------------
 
@@ -368,7 +372,7 @@ class Steps:
 
         If another attempt follows, it does not wait for the reason: see `explained`.
         """
-        await self.drop_ahead(work)  # the container had ended, and somebody ran `docker restart`
+        await self.drop_ahead(work)  # the container had exited, and a user ran `docker restart`
         container_id = state.container_id
         with contextlib.suppress(DrayError):  # repeated before the container is removed
             await self._anonymous.record_use(work, container_id)
@@ -377,15 +381,18 @@ class Steps:
 
         def process_ended() -> None:
             self._services.process_ended(container_id, may_return=may_return)
-            if _needs_nothing(work, state) and returns_at_once(state, rules, self._now()):
-                self._create_ahead(replace(work, attempt=work.attempt + 1), state)
+            if _can_precreate(work, state) and returns_at_once(state, rules, self._now()):
+                self._start_precreate(replace(work, attempt=work.attempt + 1), state)
 
-        found = await self._runtime.wait(container_id, process_ended)
-        if found is None:
+        container = await self._runtime.wait(container_id, process_ended)
+        if container is None:
             return ContainerGone()
         has_lapsed = self._services.has_lapsed(work.task.task_id)
-        ended = replace(ended_event(found), has_lapsed=has_lapsed)
-        if ended.exit_code and found.finished_unix_s - found.started_unix_s < PLATFORM_FAILURE_S:
+        ended = replace(ended_event(container), has_lapsed=has_lapsed)
+        if (
+            ended.exit_code
+            and container.finished_unix_s - container.started_unix_s < PLATFORM_FAILURE_S
+        ):
             ended = replace(ended, remark=self._platforms.remark(state.image_digest))
         now = self._now()
         if not ended.exit_code or pause_after(state, ended, rules, now) is not None:
@@ -400,7 +407,7 @@ class Steps:
     async def explained(
         self, container_id: str, ended: ContainerEnded, timeout_s: float = LAST_OUTPUT_SOON_S
     ) -> ContainerEnded:
-        """Return a failure with what the engine and the container's last output say of the reason.
+        """Add the cause to an exit event, from the engine and the container's log tail.
 
         Args:
             container_id: The container.
@@ -431,12 +438,15 @@ class Steps:
         """Withdraw the endpoint, drain connections, run pre_stop hooks, then stop the container."""
         container_id = state.container_id
         if not container_id:
-            found = await self.find(work)
-            if found is None:
+            container = await self.find(work)
+            if container is None:
                 return ContainerStopped()
-            container_id = found.container_id
-        found = await self._runtime.inspect(container_id)
-        if found is None or found.state not in (ContainerState.RUNNING, ContainerState.PAUSED):
+            container_id = container.container_id
+        container = await self._runtime.inspect(container_id)
+        if container is None or container.state not in (
+            ContainerState.RUNNING,
+            ContainerState.PAUSED,
+        ):
             return ContainerStopped()
         spec = work.entry.template.container
         has_others = False
@@ -444,7 +454,7 @@ class Steps:
             has_others = await self._services.withdrawn(work.task.slot.service_key)
         is_orderly = state.stop_cause is not None and state.stop_cause.is_orderly
         if has_others and state.address and is_orderly:
-            await self._drain(found.pid, spec.stop_grace_s)
+            await self._drain(container.pid, spec.stop_grace_s)
         if is_orderly:
             await stop_gracefully(self._runtime, self._clock, container_id, spec)
         else:
@@ -467,25 +477,25 @@ class Steps:
     async def remove_outdated(self, work: Work) -> None:
         """Remove the container of the attempt before the previous one, whose logs stay readable."""
         former = replace(work, attempt=work.attempt - 2)
-        if former.attempt >= 1 and (found := await self.find(former)) is not None:
-            await self._remove(found)
+        if former.attempt >= 1 and (container := await self.find(former)) is not None:
+            await self._remove(container)
 
     async def forget(self, work: Work, state: TaskState) -> None:
         """Remove a task's containers, address and files from the node. Volumes stay."""
         await self.drop_ahead(work)
         # After quick crashes, the container of the attempt before the previous one may be left.
         for attempt in range(max(1, state.attempt - 2), state.attempt + 2):
-            found = await self.find(replace(work, attempt=attempt))
-            if found is not None:
+            container = await self.find(replace(work, attempt=attempt))
+            if container is not None:
                 if self._keep_output is not None:
-                    await self._keep_output(replace(work, attempt=attempt), found.container_id)
-                await self._remove(found)
+                    await self._keep_output(replace(work, attempt=attempt), container.container_id)
+                await self._remove(container)
         self._anonymous.forget(state.task_id)
         await self._network.release(state.task_id)
         await self._contents.remove(state.task_id)
 
     async def _remove(self, container: Container) -> None:
         """Remove a container once those who follow its logs have read all of them."""
-        await self._read_out(container.container_id)
+        await self._wait_for_readers(container.container_id)
         await self._anonymous.keep(container)
         await self._runtime.remove(container.container_id)

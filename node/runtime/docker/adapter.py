@@ -1,8 +1,8 @@
-"""The `Runtime` on a Docker Engine.
+"""Implements the container `Runtime` interface on the Docker Engine API.
 
-Requests go through `client.py`. Who waits for a container's end listens to the engine's events
-(`events.py`) and inspects the container after each, so that hundreds of waits share one connection.
-The pure modules in `core` build the requests and interpret the answers.
+Requests go through `client.py`. To wait for a container's exit, it listens to the engine's events
+(`events.py`) and inspects the container after each, so hundreds of waits share one connection. The
+pure modules in `core` build the requests and parse the responses.
 """
 
 from __future__ import annotations
@@ -104,8 +104,8 @@ UNSTARTED_MAX: Final = 1_024  # containers
 SLOW_CALLS_MAX: Final = 12  # creates and starts at a time; other calls do not wait for them
 SLOW_CALLS_MIN: Final = 3
 SLOW_CALLS_SPARE: Final = 1  # beside one per core, to keep them busy; more only take longer each
-STUCK_SHARE: Final = 1 / 6  # of the answer's time limit, after which a start counts as stuck
-STUCK_MAX: Final = 3  # stuck starts whose places others may take
+STUCK_SHARE: Final = 1 / 6  # of the response timeout, after which a start counts as stuck
+STUCK_MAX: Final = 3  # stuck starts that may give up their slots
 KILL_TIMEOUT_S: Final = 30.0  # a process that outlives SIGKILL for so long is stuck in the kernel
 
 assert SLOW_CALLS_MAX + STUCK_MAX < CALLS_MAX
@@ -143,11 +143,11 @@ class DockerRuntime:
         self._client = EngineClient(socket_path, answer_timeout_s=answer_timeout_s)
         self._slow = asyncio.Semaphore(slow_calls(os.cpu_count() or 1))
         self._stuck = 0
-        self._room_wait_s = answer_timeout_s
+        self._slot_timeout_s = answer_timeout_s
         self._cache = InspectCache()
         self._cpus_seen = 0
         self._loaded: dict[tuple[str, str], str] = {}
-        self._remaking = asyncio.Lock()  # a volume
+        self._recreating = asyncio.Lock()  # a volume
         self._unstarted: set[str] = set()  # created here and not started yet
         self._hub = EventHub(self._open_events, asyncio.sleep, self._cache)
         self._puller = Puller(self._client, silence_max_s=pull_silence_max_s, own_login=own_login)
@@ -171,7 +171,7 @@ class DockerRuntime:
         """Make an image available on the node, according to its pull policy."""
         return await self._puller.pull(image, credentials, progress)
 
-    # ---- the life of a container -----------------------------------------------------------------
+    # ---- container lifecycle
 
     async def create(self, request: ContainerRequest) -> Created | Refused:
         """Create a container without starting it."""
@@ -180,27 +180,30 @@ class DockerRuntime:
                 return Refused(Refusal.VOLUME_MISSING, f"volume {name} is not on this node")
         entrypoint: tuple[str, ...] = ()
         if needs_image_entrypoint(request.spec):
-            found = await self._image_entrypoint(request.spec.image.reference)
-            if isinstance(found, Refused):
-                return found
-            entrypoint = found
+            image_entrypoint = await self._image_entrypoint(request.spec.image.reference)
+            if isinstance(image_entrypoint, Refused):
+                return image_entrypoint
+            entrypoint = image_entrypoint
         api, limits = await self._client.api(), request.spec.limits
         cpus = await self._cpus() if limits.cpu_millis is not None else 0
-        made = create_body(request, api=api, image_entrypoint=entrypoint, cpus=cpus)
-        if isinstance(made, Refused):
-            return made
-        query = {"name": request.name, **({"platform": made.platform} if made.platform else {})}
+        prepared = create_body(request, api=api, image_entrypoint=entrypoint, cpus=cpus)
+        if isinstance(prepared, Refused):
+            return prepared
+        query = {
+            "name": request.name,
+            **({"platform": prepared.platform} if prepared.platform else {}),
+        }
         try:
             async with self._room():
                 answer = await self._client.call(
                     "POST",
                     "/containers/create",
                     query=query,
-                    body=dict(made.body),
+                    body=dict(prepared.body),
                     blames_request=True,
                 )
         except EngineRefusal as err:
-            return await self._with_platform(_refused(err), request.spec.image)
+            return await self._check_platform(_refused(err), request.spec.image)
         self._unstarted.add(answer["Id"])
         if len(self._unstarted) > UNSTARTED_MAX:
             self._unstarted.pop()
@@ -222,7 +225,7 @@ class DockerRuntime:
             DeadlineExceeded: No place is free within the time limit of an answer.
         """
         try:
-            async with asyncio.timeout(self._room_wait_s):
+            async with asyncio.timeout(self._slot_timeout_s):
                 await self._slow.acquire()
         except TimeoutError as err:
             text = "the Docker Engine is busy starting other containers"
@@ -237,7 +240,7 @@ class DockerRuntime:
                 self._slow.release()
 
         loop = asyncio.get_running_loop()
-        timer = loop.call_later(self._room_wait_s * STUCK_SHARE, make_room)
+        timer = loop.call_later(self._slot_timeout_s * STUCK_SHARE, make_room)
         try:
             yield
         finally:
@@ -247,14 +250,14 @@ class DockerRuntime:
             else:
                 self._slow.release()
 
-    async def _with_platform(self, refused: Refused, image: ImageOptions) -> Refused:
+    async def _check_platform(self, refused: Refused, image: ImageOptions) -> Refused:
         """Correct the refusal of an image of another platform, which Docker 26 calls missing."""
         if refused.refusal is not Refusal.IMAGE_NOT_FOUND or not image.platform:
             return refused
-        found = await find_image(self._client, image.reference)
-        if found is None:
+        local_image = await find_image(self._client, image.reference)
+        if local_image is None:
             return refused
-        have = f"{found.get('Os')}/{found.get('Architecture')}"
+        have = f"{local_image.get('Os')}/{local_image.get('Architecture')}"
         text = f"image {image.reference} on this node is for {have}, not for {image.platform}"
         return Refused(Refusal.WRONG_PLATFORM, text)
 
@@ -267,8 +270,8 @@ class DockerRuntime:
     async def start(self, container_id: str) -> Started | Refused:
         """Start a created container; does nothing if it has run."""
         if container_id not in self._unstarted:
-            found = await self.inspect(container_id)
-            if found is not None and found.state is not ContainerState.CREATED:
+            container = await self.inspect(container_id)
+            if container is not None and container.state is not ContainerState.CREATED:
                 return Started(container_id)
         try:
             async with self._room():
@@ -283,24 +286,24 @@ class DockerRuntime:
     async def stop(self, container_id: str, *, signal: str, grace_s: float) -> None:
         """Send the signal, wait for the grace period, then kill."""
         async with self._hub.listen(container_id) as listener:
-            found = await self._inspected(container_id)
-            if found is None:
+            details = await self._inspect_raw(container_id)
+            if details is None:
                 return
-            container = _container(found)
+            container = _parse_container(details)
             if container.state in (ContainerState.CREATED, ContainerState.EXITED):
                 return
-            first = signal or str(found["Config"].get("StopSignal") or "SIGTERM")
+            first = signal or str(details["Config"].get("StopSignal") or "SIGTERM")
             if not await self._kill(container_id, first):
                 return
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(grace_s):
-                    await self._ended(container_id, listener)
+                    await self._wait_for_exit(container_id, listener)
                     return
             if not await self._kill(container_id, "SIGKILL"):
                 return
             try:
                 async with asyncio.timeout(KILL_TIMEOUT_S):
-                    await self._ended(container_id, listener)
+                    await self._wait_for_exit(container_id, listener)
             except TimeoutError as err:
                 text = f"{container.name} is still running {KILL_TIMEOUT_S:g} s after SIGKILL"
                 raise DeadlineExceeded(text) from err
@@ -327,7 +330,7 @@ class DockerRuntime:
                 return
             if err.status != 409:
                 raise FailedPrecondition(one_line(err.message)) from err
-            await self._removed_by_others(container_id)
+            await self._wait_for_removal(container_id)
 
     async def _has_kept_volumes(self, container_id: str) -> bool:
         """Return whether an anonymous volume of a container is labelled, or might be."""
@@ -339,12 +342,12 @@ class DockerRuntime:
         names = [companion_name(mount.name) for mount in mounts if mount.is_anonymous]
         return any([await self.volume_exists(name) for name in names])
 
-    async def _removed_by_others(self, container_id: str) -> None:
-        """Wait until a container that somebody else is removing is gone."""
+    async def _wait_for_removal(self, container_id: str) -> None:
+        """Wait until a container that another client is removing is gone."""
         pause_s = REMOVAL_POLL_S
         try:
             async with asyncio.timeout(KILL_TIMEOUT_S):
-                while await self._inspected(container_id) is not None:
+                while await self._inspect_raw(container_id) is not None:
                     await asyncio.sleep(pause_s)
                     pause_s = min(2 * pause_s, 1.0)
         except TimeoutError as err:
@@ -360,32 +363,37 @@ class DockerRuntime:
             async def noticing(pid: int) -> None:
                 await held.enter_async_context(on_process_end(pid, container_id, process_ended))
 
-            return await self._ended(container_id, listener, noticing)
+            return await self._wait_for_exit(container_id, listener, noticing)
 
-    async def _ended(
+    async def _wait_for_exit(
         self,
         container_id: str,
         listener: Listener,
         on_process: Callable[[int], Awaitable[None]] | None = None,
     ) -> Container | None:
         """Inspect the container now and after every event until it has ended or is gone."""
-        has_looked = False
+        has_inspected = False
         while True:
             try:
-                found = await self.inspect(
-                    container_id, seen_within_s=0.0 if has_looked else CACHED_FOR_S
+                container = await self.inspect(
+                    container_id, seen_within_s=0.0 if has_inspected else CACHED_FOR_S
                 )
-                if found is None:
+                if container is None:
                     return None
-                if found.state is ContainerState.EXITED:
-                    return found
+                if container.state is ContainerState.EXITED:
+                    return container
             except (Unavailable, DeadlineExceeded):
-                if not has_looked:
+                if not has_inspected:
                     raise
-                found = None
-            if on_process is not None and not has_looked and found is not None and found.pid:
-                await on_process(found.pid)
-            has_looked = True
+                container = None
+            if (
+                on_process is not None
+                and not has_inspected
+                and container is not None
+                and container.pid
+            ):
+                await on_process(container.pid)
+            has_inspected = True
             await next_within(listener, INSPECT_EVERY_S)
 
     async def was_oom(self, container_id: str) -> bool:
@@ -401,37 +409,39 @@ class DockerRuntime:
             seen = self._cache.recent(container_id, at_s - seen_within_s)
             if seen is not None:
                 return seen
-        found = await self._inspected(container_id)
-        if found is None:
+        details = await self._inspect_raw(container_id)
+        if details is None:
             return None
-        container = _container(found)
+        container = _parse_container(details)
         if self._hub.is_live:
             self._cache.answered(asked, at_s, container)
         return container
 
-    async def _inspected(self, container_id: str) -> Answer | None:
+    async def _inspect_raw(self, container_id: str) -> Answer | None:
         return await self._found(f"/containers/{in_path(container_id)}/json")
 
     async def _found(self, path: str) -> Answer | None:
         """Return an object of the engine; None: it does not exist."""
         try:
-            found: Answer = await self._client.call("GET", path)
+            response: Answer = await self._client.call("GET", path)
         except EngineRefusal as err:
             if err.status != 404:
                 raise
             return None
-        return found
+        return response
 
     async def containers(
         self, cluster_id: ClusterId, *, but: Collection[str] = ()
     ) -> tuple[Container, ...]:
         """Return all containers of the cluster but some, sorted by name."""
-        ids = [entry["Id"] for entry in await self._listed(cluster_id, all="1")]
-        found = await _all([self._described(each) for each in ids if each not in but])
-        ours = [each for each in found if each is not None]
+        ids = [entry["Id"] for entry in await self._list_containers(cluster_id, all="1")]
+        inspected = await _gather_all(
+            [self._inspect_tolerant(item) for item in ids if item not in but]
+        )
+        ours = [container for container in inspected if container is not None]
         return tuple(sorted(ours, key=lambda container: container.name))
 
-    async def _described(self, container_id: str) -> Container | None:
+    async def _inspect_tolerant(self, container_id: str) -> Container | None:
         """Return a container, with `parse_error` if its description cannot be read."""
         try:
             return await self.inspect(container_id)
@@ -442,28 +452,31 @@ class DockerRuntime:
 
     async def running(self, cluster_id: ClusterId) -> Mapping[str, Health]:
         """Return the health of the cluster's running containers by id."""
-        return {each["Id"]: health_from_list(each) for each in await self._listed(cluster_id)}
+        return {
+            entry["Id"]: health_from_list(entry)
+            for entry in await self._list_containers(cluster_id)
+        }
 
-    async def _listed(self, cluster_id: ClusterId, **options: str) -> list[Answer]:
+    async def _list_containers(self, cluster_id: ClusterId, **options: str) -> list[Answer]:
         """Return the engine's list of the cluster's containers."""
         filters = {"label": [f"{LABEL_CLUSTER_ID}={cluster_id}"]}
         query = {"filters": json.dumps(filters), **options}
-        found: list[Answer] = await self._client.call("GET", "/containers/json", query=query)
-        return found
+        entries: list[Answer] = await self._client.call("GET", "/containers/json", query=query)
+        return entries
 
     async def usage(self, container_ids: tuple[str, ...]) -> tuple[ContainerUsage, ...]:
         """Return the resource use of running containers."""
-        found = await _all([self._usage(container_id) for container_id in container_ids])
-        return tuple(usage for usage in found if usage is not None)
+        usages = await _gather_all([self._usage(container_id) for container_id in container_ids])
+        return tuple(usage for usage in usages if usage is not None)
 
     async def _usage(self, container_id: str) -> ContainerUsage | None:
         try:
             path = f"/containers/{container_id}/stats"
             query = {"stream": "0", "one-shot": "1"}
-            found = await self._client.call("GET", path, query=query)
+            stats = await self._client.call("GET", path, query=query)
         except EngineRefusal:
             return None
-        return usage_from_stats(container_id, found)
+        return usage_from_stats(container_id, stats)
 
     # ---- streams ---------------------------------------------------------------------------------
 
@@ -516,7 +529,7 @@ class DockerRuntime:
     async def write_archive(
         self, container_id: str, path: str, chunks: AsyncIterator[bytes]
     ) -> None:
-        """Unpack a tar stream into a folder of the container."""
+        """Unpack a tar stream into a directory of the container."""
         await send_archive(self._client, container_id, path, chunks)
 
     async def inspect_image(self, lookup: ImageLookup) -> ImageInfo:
@@ -557,10 +570,10 @@ class DockerRuntime:
 
     async def remove_image(self, name: str) -> Refused | None:
         """Remove a name of an image, or an image by its id; refused while a container uses it."""
-        return await self._removed(f"/images/{in_path(name)}")
+        return await self._delete(f"/images/{in_path(name)}")
 
     async def remove_build_cache(self) -> int:
-        """Remove what is kept for the next build, and return its bytes."""
+        """Prune the build cache, and return the number of bytes freed."""
         done = await self._client.call("POST", "/build/prune", query={"all": "1"})
         return int((done or {}).get("SpaceReclaimed") or 0)
 
@@ -572,20 +585,20 @@ class DockerRuntime:
 
     async def ensure_volume(self, request: VolumeRequest) -> Refused | None:
         """Create a volume if it does not exist, or has no data and was made with other options."""
-        found: Volume | Refused | None = await self._volume(request.name)
-        if isinstance(found, Volume) and is_outdated(found, request):
-            async with self._remaking:  # two tasks would remove what the other one has made
-                found = await self._without_outdated(request)
-                found = found or await self._make_volume(request)
-        found = found or await self._make_volume(request)
-        return found if isinstance(found, Refused) else clash(found, request)
+        volume: Volume | Refused | None = await self._volume(request.name)
+        if isinstance(volume, Volume) and is_outdated(volume, request):
+            async with self._recreating:  # two tasks would remove what the other one has made
+                volume = await self._remove_if_outdated(request)
+                volume = volume or await self._make_volume(request)
+        volume = volume or await self._make_volume(request)
+        return volume if isinstance(volume, Refused) else clash(volume, request)
 
-    async def _without_outdated(self, request: VolumeRequest) -> Volume | Refused | None:
+    async def _remove_if_outdated(self, request: VolumeRequest) -> Volume | Refused | None:
         """Return a volume unless it is outdated; then remove it."""
-        found = await self._volume(request.name)
-        if found is not None and is_outdated(found, request):
+        volume = await self._volume(request.name)
+        if volume is not None and is_outdated(volume, request):
             return await self.remove_volume(request.name)
-        return found
+        return volume
 
     async def _make_volume(self, request: VolumeRequest) -> Volume | Refused:
         body: Fields = {
@@ -595,17 +608,17 @@ class DockerRuntime:
             "Labels": dict(request.labels),
         }
         try:
-            made = await self._client.call(
+            created = await self._client.call(
                 "POST", "/volumes/create", body=body, blames_request=True
             )
         except EngineRefusal as err:
             return _refused(err)
-        return volume_from_list(made)
+        return volume_from_list(created)
 
     async def label_volume(self, name: str, labels: StringMap) -> None:
         """Add labels to an existing volume, in place of those that were added before."""
         request = VolumeRequest(companion_name(name), labels=labels)
-        result = await self._removed(f"/volumes/{in_path(request.name)}")
+        result = await self._delete(f"/volumes/{in_path(request.name)}")
         if isinstance(made := result or await self._make_volume(request), Refused):
             raise Unavailable(f"cannot label volume {name}: {made.message}")
 
@@ -620,22 +633,22 @@ class DockerRuntime:
     async def volumes(self, label: tuple[str, str]) -> tuple[Volume, ...]:
         """Return the volumes with this label and value, sorted by name."""
         filters = json.dumps({"label": [f"{label[0]}={label[1]}"]})
-        found = await self._client.call("GET", "/volumes", query={"filters": filters})
-        entries = {entry["Name"]: entry for entry in found.get("Volumes") or ()}
+        response = await self._client.call("GET", "/volumes", query={"filters": filters})
+        entries = {entry["Name"]: entry for entry in response.get("Volumes") or ()}
         for name in set(map(labelled_name, entries)) - {"", *entries}:
             if (entry := await self._found(f"/volumes/{in_path(name)}")) is not None:
                 entries[name] = entry
             else:  # removed with `docker volume rm`
-                await self._removed(f"/volumes/{in_path(companion_name(name))}")
+                await self._delete(f"/volumes/{in_path(companion_name(name))}")
         listed = map(volume_from_list, with_added_labels(entries.values()))
         return tuple(sorted(listed, key=lambda volume: volume.name))
 
     async def remove_volume(self, name: str) -> Refused | None:
         """Remove a volume with its data; refused while a container mounts it."""
-        refused = await self._removed(f"/volumes/{in_path(name)}")
-        return refused or await self._removed(f"/volumes/{in_path(companion_name(name))}")
+        refused = await self._delete(f"/volumes/{in_path(name)}")
+        return refused or await self._delete(f"/volumes/{in_path(companion_name(name))}")
 
-    async def _removed(self, path: str) -> Refused | None:
+    async def _delete(self, path: str) -> Refused | None:
         try:
             await self._client.call("DELETE", path)
         except EngineRefusal as err:
@@ -645,8 +658,8 @@ class DockerRuntime:
         return None
 
     async def _volume(self, name: str) -> Volume | None:
-        found = await self._found(f"/volumes/{in_path(name)}")
-        return None if found is None else volume_from_list(found)
+        details = await self._found(f"/volumes/{in_path(name)}")
+        return None if details is None else volume_from_list(details)
 
     async def close(self) -> None:
         """End all streams and connections; containers keep running. It may be repeated."""
@@ -655,16 +668,16 @@ class DockerRuntime:
         self._client.close()
 
 
-def _container(found: Answer) -> Container:
+def _parse_container(details: Answer) -> Container:
     """Return a container from the engine's description.
 
     Raises:
         PeerMisbehaved: Its form is not known.
     """
     try:
-        return container_from_inspect(found)
+        return container_from_inspect(details)
     except (KeyError, ValueError, TypeError, AttributeError) as err:
-        name = found.get("Name") or found.get("Id")
+        name = details.get("Name") or details.get("Id")
         text = f"cannot read the Docker Engine's description of {name}: {err!r}"
         raise PeerMisbehaved(text, retryable=True) from err  # the container itself may be fine
 
@@ -673,12 +686,12 @@ def _refused(err: EngineRefusal, container_id: str = "") -> Refused:
     return refused(err.status, err.message, container_id=container_id)
 
 
-async def _all(asked: Iterable[Coroutine[None, None, T]]) -> list[T]:
+async def _gather_all(calls: Iterable[Coroutine[None, None, T]]) -> list[T]:
     """Return all results in order; raise the first error once every call has ended."""
-    done = await asyncio.gather(*asked, return_exceptions=True)
-    found: list[T] = []
-    for each in done:
-        if isinstance(each, BaseException):
-            raise each
-        found.append(each)
-    return found
+    done = await asyncio.gather(*calls, return_exceptions=True)
+    results: list[T] = []
+    for outcome in done:
+        if isinstance(outcome, BaseException):
+            raise outcome
+        results.append(outcome)
+    return results

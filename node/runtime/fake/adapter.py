@@ -1,4 +1,4 @@
-"""A `Runtime` without Docker, for tests and simulations.
+"""Implements the container `Runtime` in memory, without Docker, for tests and simulations.
 
 Several `FakeRuntime`s may use one `FakeEngine`, as daemons do that follow one another. The contract
 tests check that it behaves like the real adapter.
@@ -136,7 +136,7 @@ class FakeRuntime:
         self._listeners: set[Listener] = set()
         self._is_closed = False
 
-    async def _reach(self) -> FakeEngine:
+    async def _get_engine(self) -> FakeEngine:
         """Return the engine, or raise if it is unreachable; yields to other tasks."""
         await asyncio.sleep(0)
         if self._is_closed:
@@ -145,19 +145,21 @@ class FakeRuntime:
         return self._engine
 
     async def _find(self, container_id: str) -> FakeContainer | None:
-        containers = (await self._reach()).containers
-        named = (each for each in containers.values() if each.request.name == container_id)
+        containers = (await self._get_engine()).containers
+        named = (
+            container for container in containers.values() if container.request.name == container_id
+        )
         return containers.get(container_id) or next(named, None)
 
     async def info(self) -> EngineInfo:
         """Return the engine's description of itself."""
-        engine = await self._reach()
+        engine = await self._get_engine()
         system, _, architecture = engine.platform.partition("/")
         return EngineInfo("0-fake", system, architecture, "/var/lib/fake", engine.live_restore, 2)
 
     async def ping(self) -> None:
         """Return when the engine has answered."""
-        await self._reach()
+        await self._get_engine()
 
     async def pull(
         self,
@@ -167,7 +169,7 @@ class FakeRuntime:
         progress: Callable[[PullProgress], None] | None = None,
     ) -> Pulled | Refused:
         """Make an image available on the node, according to its pull policy."""
-        engine = await self._reach()
+        engine = await self._get_engine()
         refused = engine.scripted(Call.PULL)
         if refused is not None:
             return refused
@@ -192,13 +194,15 @@ class FakeRuntime:
         engine.images[reference] = offered
         return Pulled(image_digest(reference), fetched=not fits, platform=offered)
 
-    # ---- the life of a container -----------------------------------------------------------------
+    # ---- container lifecycle
 
     async def create(self, request: ContainerRequest) -> Created | Refused:
         """Create a container without starting it."""
-        engine = await self._reach()
-        made = engine.scripted(Call.CREATE) or engine.create(request)
-        return made if isinstance(made, Refused) else Created(made.container_id, engine.drops)
+        engine = await self._get_engine()
+        created = engine.scripted(Call.CREATE) or engine.create(request)
+        return (
+            created if isinstance(created, Refused) else Created(created.container_id, engine.drops)
+        )
 
     async def start(self, container_id: str) -> Started | Refused:
         """Start a created container; does nothing if it has run."""
@@ -218,10 +222,10 @@ class FakeRuntime:
         self._engine.kill(container, signal or container.request.spec.stop_signal or "SIGTERM")
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(grace_s):
-                await self._ended(container)
-        (await self._reach()).kill(container, "SIGKILL")
+                await self._wait_for_exit(container)
+        (await self._get_engine()).kill(container, "SIGKILL")
 
-    async def _ended(self, container: FakeContainer) -> None:
+    async def _wait_for_exit(self, container: FakeContainer) -> None:
         while container.is_running and container.container_id in self._engine.containers:
             await self._engine.change()
 
@@ -245,7 +249,7 @@ class FakeRuntime:
         return None if container is None else container.seen()
 
     async def was_oom(self, container_id: str) -> bool:
-        """Return whether a test said so."""
+        """Return whether a test marked the container as OOM-killed."""
         container = await self._find(container_id)
         return container is not None and container.seen().oom_killed
 
@@ -260,7 +264,7 @@ class FakeRuntime:
         self, cluster_id: ClusterId, *, but: Collection[str] = ()
     ) -> tuple[Container, ...]:
         """Return all containers of the cluster but some, sorted by name."""
-        engine = await self._reach()
+        engine = await self._get_engine()
         ours = [
             container.seen()
             for container in engine.containers.values()
@@ -271,22 +275,28 @@ class FakeRuntime:
 
     async def running(self, cluster_id: ClusterId) -> Mapping[str, Health]:
         """Return the health of the cluster's running containers by id."""
-        found = await self.containers(cluster_id)
+        containers = await self.containers(cluster_id)
         alive = (ContainerState.RUNNING, ContainerState.PAUSED)
-        return {each.container_id: each.health for each in found if each.state in alive}
+        return {
+            container.container_id: container.health
+            for container in containers
+            if container.state in alive
+        }
 
     async def usage(self, container_ids: tuple[str, ...]) -> tuple[ContainerUsage, ...]:
         """Return the resource use of running containers."""
-        engine = await self._reach()
+        engine = await self._get_engine()
         running = [engine.containers.get(container_id) for container_id in container_ids]
-        return tuple(_usage(each, engine) for each in running if each and each.is_running)
+        return tuple(
+            _usage(container, engine) for container in running if container and container.is_running
+        )
 
     # ---- streams ---------------------------------------------------------------------------------
 
     @contextlib.asynccontextmanager
     async def events(self) -> AsyncIterator[AsyncIterator[RuntimeEvent]]:
         """Follow the events of containers from now on."""
-        engine = await self._reach()
+        engine = await self._get_engine()
         listener = Listener("")
         self._listeners.add(listener)
         engine.listen(listener)
@@ -319,7 +329,7 @@ class FakeRuntime:
                     yield line
             if not query.follow or not container.is_running:
                 return
-            await self._reach()
+            await self._get_engine()
             if position == len(container.log) and container.is_running:
                 await self._engine.change()
 
@@ -344,7 +354,7 @@ class FakeRuntime:
         files = await self._files(container_id)
         if path not in files:
             raise NotFound(f"there is no {path} in the container")
-        yield _pieces(_packed(files, path))
+        yield _pieces(_pack_tar(files, path))
 
     async def _files(self, container_id: str) -> Files:
         """Return the files of a container or of an open volume; none where there is neither."""
@@ -354,7 +364,7 @@ class FakeRuntime:
     async def write_archive(
         self, container_id: str, path: str, chunks: AsyncIterator[bytes]
     ) -> None:
-        """Unpack a tar stream into a folder of the container."""
+        """Unpack a tar stream into a directory of the container."""
         files = await self._files(container_id)
         if files.get(path, b"") is not None:
             raise NotFound(f"{path} is no folder in the container")
@@ -366,7 +376,7 @@ class FakeRuntime:
 
     async def inspect_image(self, lookup: ImageLookup) -> ImageInfo:
         """Return the id of a local image and its digests in its repository, if it is there."""
-        images = (await self._reach()).images
+        images = (await self._get_engine()).images
         by_id = (name for name in images if image_digest(name) == lookup.image_id)
         name = next(by_id, "") if lookup.image_id else lookup.reference
         if name not in images or lookup.platform not in ("", images[name]):
@@ -376,7 +386,7 @@ class FakeRuntime:
 
     async def image_volumes(self, reference: str) -> tuple[str, ...] | Refused:
         """Return the paths that a local image declares with `VOLUME`."""
-        engine = await self._reach()
+        engine = await self._get_engine()
         if reference not in engine.images:
             return Refused(Refusal.IMAGE_NOT_FOUND, f"No such image: {reference}")
         return engine.image_volumes.get(reference, ())
@@ -386,21 +396,23 @@ class FakeRuntime:
     ) -> str | Refused:
         """Return the digest that a registry has for a reference; of its index, if it has one."""
         tagged, _, digest = reference.partition("@")
-        if tagged in (await self._reach()).registry and digest in ("", image_digest(tagged)):
+        if tagged in (await self._get_engine()).registry and digest in ("", image_digest(tagged)):
             return image_digest(tagged)
         return Refused(Refusal.IMAGE_NOT_FOUND, f"manifest for {reference} not found")
 
     @contextlib.asynccontextmanager
     async def save_image(self, image_id: str) -> AsyncIterator[AsyncIterator[bytes]]:
         """Read an image as an archive without tags; raises `NotFound` if it is missing."""
-        images = (await self._reach()).images
-        found = [platform for name, platform in images.items() if image_digest(name) == image_id]
-        if not found:
+        images = (await self._get_engine()).images
+        platforms = [
+            platform for name, platform in images.items() if image_digest(name) == image_id
+        ]
+        if not platforms:
             raise NotFound(f"No such image: {image_id}")
 
         async def pieces() -> AsyncIterator[bytes]:
             yield _IMAGE_HEADER
-            yield found[0].encode()
+            yield platforms[0].encode()
 
         yield pieces()
 
@@ -409,11 +421,11 @@ class FakeRuntime:
         data = b"".join([chunk async for chunk in chunks])
         if not data.startswith(_IMAGE_HEADER):
             raise InvalidRequest("not an archive of an image")
-        (await self._reach()).images[reference] = data.removeprefix(_IMAGE_HEADER).decode()
+        (await self._get_engine()).images[reference] = data.removeprefix(_IMAGE_HEADER).decode()
 
     async def load_image(self, reference: str, image_id: str, chunks: AsyncIterator[bytes]) -> None:
         """Load an image from an archive, unless the engine has it."""
-        engine = await self._reach()
+        engine = await self._get_engine()
         if is_meant(reference, image_id, engine.loaded.get(reference, "")):
             return
         data = b"".join([chunk async for chunk in chunks])
@@ -430,8 +442,10 @@ class FakeRuntime:
 
     async def storage(self, *, with_sizes: bool) -> StorageAnswer:
         """Return all images and volumes of the engine; its files have no size."""
-        engine = await self._reach()
-        specs = [(each.request, each.request.spec) for each in engine.containers.values()]
+        engine = await self._get_engine()
+        specs = [
+            (container.request, container.request.spec) for container in engine.containers.values()
+        ]
         images = (
             StoredImage(
                 image_digest(reference),
@@ -459,23 +473,28 @@ class FakeRuntime:
 
     async def remove_image(self, name: str) -> Refused | None:
         """Remove a name of an image, or an image by its id; refused while a container uses it."""
-        engine = await self._reach()
-        found = {each for each in engine.images if name in (each, image_digest(each))}
-        if any(each.request.spec.image.reference in found for each in engine.containers.values()):
+        engine = await self._get_engine()
+        references = {
+            reference for reference in engine.images if name in (reference, image_digest(reference))
+        }
+        if any(
+            container.request.spec.image.reference in references
+            for container in engine.containers.values()
+        ):
             return Refused(Refusal.OTHER, f"conflict: {name} is in use", retryable=True)
-        for each in found:
-            del engine.images[each]
+        for reference in references:
+            del engine.images[reference]
         return None
 
     async def remove_build_cache(self) -> int:
         """Remove what is kept for the next build: nothing is built here."""
-        await self._reach()
+        await self._get_engine()
         return 0
 
     @contextlib.asynccontextmanager
     async def open_volume(self, name: str) -> AsyncIterator[str]:
         """Give the id of a container that has a volume at `VOLUME_PATH`, for archives."""
-        engine = await self._reach()
+        engine = await self._get_engine()
         if name not in engine.volumes:
             raise NotFound(f"there is no volume {name} on this node")
         files = engine.volume_files.setdefault(name, {"/": None, VOLUME_PATH: None})
@@ -490,7 +509,7 @@ class FakeRuntime:
 
     async def ensure_volume(self, request: VolumeRequest) -> Refused | None:
         """Create a volume if it does not exist, or has no data and was made with other options."""
-        engine = await self._reach()
+        engine = await self._get_engine()
         if request.name in engine.volumes and is_outdated(_volume(engine, request.name), request):
             refused = await self.remove_volume(request.name)
             if refused is not None:
@@ -503,23 +522,23 @@ class FakeRuntime:
 
     async def label_volume(self, name: str, labels: StringMap) -> None:
         """Add labels to an existing volume."""
-        known = (await self._reach()).volume_labels
+        known = (await self._get_engine()).volume_labels
         known[name] = string_map(dict(known.get(name, ())) | dict(labels))
 
     async def volume_directory(self, name: str) -> str:
         """Return the directory that a test has given a volume; empty: none."""
-        engine = await self._reach()
+        engine = await self._get_engine()
         if name not in engine.volumes:
             raise NotFound(f"there is no volume {name} on this node")
         return engine.volume_directories.get(name, "")
 
     async def volume_exists(self, name: str) -> bool:
         """Return whether a volume of that name is on this node."""
-        return name in (await self._reach()).volumes
+        return name in (await self._get_engine()).volumes
 
     async def volumes(self, label: tuple[str, str]) -> tuple[Volume, ...]:
         """Return the volumes with this label and value, sorted by name."""
-        engine = await self._reach()
+        engine = await self._get_engine()
         return tuple(
             _volume(engine, name)
             for name, labels in sorted(engine.volume_labels.items())
@@ -528,7 +547,7 @@ class FakeRuntime:
 
     async def remove_volume(self, name: str) -> Refused | None:
         """Remove a volume with its data; refused while a container mounts it."""
-        engine = await self._reach()
+        engine = await self._get_engine()
         if engine.users(name):
             return Refused(Refusal.OTHER, f"remove {name}: volume is in use", retryable=True)
         engine.volumes.pop(name, None)
@@ -557,7 +576,7 @@ def _usage(container: FakeContainer, engine: FakeEngine) -> ContainerUsage:
     return ContainerUsage(container.container_id, cpu_total_ns, _MEMORY_BYTES, 1, 0, 0, 0, 0)
 
 
-def _packed(files: dict[str, bytes | None], path: str) -> bytes:
+def _pack_tar(files: dict[str, bytes | None], path: str) -> bytes:
     """Return a path and everything below it as a tar archive."""
     buffer = io.BytesIO()
     parent = posixpath.dirname(path).rstrip("/") + "/"

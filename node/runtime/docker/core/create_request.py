@@ -1,4 +1,4 @@
-"""Builds the request that creates a container on a Docker Engine. Pure.
+"""Translates a container request into the body of Docker's `POST /containers/create`.
 
 `create_body` maps a `ContainerRequest` to the body of `POST /containers/create`. Each field of the
 spec is mapped, listed in `HONOURED_ELSEWHERE`, or refused with a reason. Docker ignores fields that
@@ -127,9 +127,9 @@ def create_body(
         image_entrypoint: The image's own; needed only if `needs_image_entrypoint(request.spec)`.
         cpus: CPUs of the machine; 0: not known.
     """
-    found = tuple(problems(request, api))
-    if found:
-        return Refused(Refusal.INVALID, f"{request.name}: {'; '.join(found)}"[:500])
+    unsupported = tuple(problems(request, api))
+    if unsupported:
+        return Refused(Refusal.INVALID, f"{request.name}: {'; '.join(unsupported)}"[:500])
     spec = request.spec
     body = _config(request, image_entrypoint)
     host = _host_config(request, api)
@@ -192,7 +192,7 @@ def identity_from_labels(labels: Mapping[str, str]) -> ContainerIdentity | None:
 # ---- the body ------------------------------------------------------------------------------------
 
 
-def _given(**fields: Json) -> Fields:
+def _drop_empty(**fields: Json) -> Fields:
     """Return the fields that are neither None nor empty. Zero and False stay."""
     return {name: value for name, value in fields.items() if value not in (None, "", (), {})}
 
@@ -200,21 +200,21 @@ def _given(**fields: Json) -> Fields:
 def _config(request: ContainerRequest, image_entrypoint: Sequence[str]) -> Fields:
     """Return the top level of the body."""
     spec = request.spec
-    marks = {LABEL_TASK_VOLUMES: "true"} if request.has_task_volumes else {}
+    extra_labels = {LABEL_TASK_VOLUMES: "true"} if request.has_task_volumes else {}
     body: Fields = {
         "Image": spec.image.reference,
         "Env": _environment(request.environment, spec.environment),
-        "Labels": {**dict(spec.labels), **identity_labels(request.identity), **marks},
+        "Labels": {**dict(spec.labels), **identity_labels(request.identity), **extra_labels},
         "Tty": spec.tty,
         "OpenStdin": spec.stdin_open,
         "StopTimeout": math.ceil(spec.stop_grace_s),
-        **_given(
+        **_drop_empty(
             User=spec.user,
             WorkingDir=spec.working_dir,
             Hostname=request.hostname or spec.hostname or "",
             Domainname=spec.domainname,
             StopSignal=spec.stop_signal,
-            Volumes={each.target: {} for each in spec.mounts if is_anonymous(each)},
+            Volumes={mount.target: {} for mount in spec.mounts if is_anonymous(mount)},
         ),
     }
     entrypoint = spec.entrypoint
@@ -230,10 +230,10 @@ def _config(request: ContainerRequest, image_entrypoint: Sequence[str]) -> Field
     return body
 
 
-def _environment(below: StringMap, own: Sequence[EnvVar]) -> list[str]:
+def _environment(defaults: StringMap, variables: Sequence[EnvVar]) -> list[str]:
     """Return `NAME=value`; a bare `NAME` unsets a variable of the image."""
-    values: dict[str, str | None] = dict(below)
-    values.update((variable.name, variable.value) for variable in own)
+    values: dict[str, str | None] = dict(defaults)
+    values.update((variable.name, variable.value) for variable in variables)
     return [name if value is None else f"{name}={value}" for name, value in values.items()]
 
 
@@ -250,7 +250,7 @@ def _healthcheck(check: Healthcheck) -> Fields:
             test = ["CMD-SHELL", *check.command]
         case _:
             assert_never(check.kind)
-    return _given(
+    return _drop_empty(
         Test=test or None,
         Interval=_nanoseconds(check.interval_s),
         Timeout=_nanoseconds(check.timeout_s),
@@ -270,13 +270,13 @@ def _host_config(request: ContainerRequest, api: ApiVersion) -> Fields:
     cdi = [device.source for device, named in zip(spec.devices, is_cdi, strict=True) if named]
     requests: list[Json] = [
         {
-            "Driver": asked.driver,
-            "Count": 0 if asked.device_ids else asked.count,
-            "DeviceIDs": list(asked.device_ids),
-            "Capabilities": [list(asked.capabilities)],
-            "Options": dict(asked.options),
+            "Driver": device_request.driver,
+            "Count": 0 if device_request.device_ids else device_request.count,
+            "DeviceIDs": list(device_request.device_ids),
+            "Capabilities": [list(device_request.capabilities)],
+            "Options": dict(device_request.options),
         }
-        for asked in request.devices
+        for device_request in request.devices
     ]
     if cdi:
         requests.append({"Driver": "cdi", "DeviceIDs": cdi})
@@ -289,11 +289,11 @@ def _host_config(request: ContainerRequest, api: ApiVersion) -> Fields:
         for device, named in zip(spec.devices, is_cdi, strict=True)
         if not named
     ]
-    log = _given(Type=spec.logging.driver, Config=dict(spec.logging.options))
+    log = _drop_empty(Type=spec.logging.driver, Config=dict(spec.logging.options))
     return {
         # The node's agent restarts containers.
         "RestartPolicy": {"Name": "no"},
-        **_given(
+        **_drop_empty(
             GroupAdd=list(spec.group_add) or None,
             Annotations=dict(spec.annotations),
             Init=spec.init,
@@ -322,7 +322,7 @@ def _security(security: Security) -> Fields:
         "Privileged": security.privileged,
         "ReadonlyRootfs": security.read_only,
         **masks,
-        **_given(
+        **_drop_empty(
             CapAdd=list(security.cap_add) or None,
             CapDrop=list(security.cap_drop) or None,
             SecurityOpt=options or None,
@@ -344,9 +344,9 @@ def _limits(limits: ResourceLimits) -> Fields:
     block: Fields = {}
     if blkio is not None:
         weights: list[Json] = [
-            {"Path": each.path, "Weight": each.rate} for each in blkio.weight_device
+            {"Path": device.path, "Weight": device.rate} for device in blkio.weight_device
         ]
-        block = _given(
+        block = _drop_empty(
             BlkioWeight=blkio.weight or None,
             BlkioWeightDevice=weights or None,
             BlkioDeviceReadBps=_rates(blkio.read_bps),
@@ -355,7 +355,7 @@ def _limits(limits: ResourceLimits) -> Fields:
             BlkioDeviceWriteIOps=_rates(blkio.write_iops),
         )
     ulimits: list[Json] = [{"Name": u.name, "Soft": u.soft, "Hard": u.hard} for u in limits.ulimits]
-    return block | _given(
+    return block | _drop_empty(
         NanoCpus=None if cpus is None else cpus * _NANO_CPUS_PER_MILLI,
         Memory=limits.memory_bytes,
         PidsLimit=limits.pids,
@@ -376,7 +376,7 @@ def _limits(limits: ResourceLimits) -> Fields:
 
 
 def _rates(rates: Sequence[BlkioDeviceRate]) -> list[Json] | None:
-    return [{"Path": each.path, "Rate": each.rate} for each in rates] or None
+    return [{"Path": limit.path, "Rate": limit.rate} for limit in rates] or None
 
 
 # ---- file systems --------------------------------------------------------------------------------
@@ -402,7 +402,7 @@ def _file_systems(request: ContainerRequest, api: ApiVersion) -> Fields:
         {"Type": "bind", "Source": source, "Target": target, "ReadOnly": True}
         for source, target in files
     ]
-    return _given(Mounts=mounts or None, Binds=binds or None, Tmpfs=tmpfs)
+    return _drop_empty(Mounts=mounts or None, Binds=binds or None, Tmpfs=tmpfs)
 
 
 def _legacy_bind(mount: Mount) -> str:
@@ -429,7 +429,7 @@ def _tmpfs_options(mount: Mount) -> str:
 
 
 def _mount(mount: Mount, api: ApiVersion) -> Fields:
-    shared = _given(
+    shared = _drop_empty(
         Source=mount.source,
         Target=mount.target,
         ReadOnly=mount.read_only or None,
@@ -437,12 +437,12 @@ def _mount(mount: Mount, api: ApiVersion) -> Fields:
     )
     match mount.kind:
         case MountKind.BIND:
-            return {"Type": "bind", **shared, **_given(BindOptions=_bind_options(mount, api))}
+            return {"Type": "bind", **shared, **_drop_empty(BindOptions=_bind_options(mount, api))}
         case MountKind.VOLUME:
-            return {"Type": "volume", **shared, **_given(VolumeOptions=_volume_options(mount))}
+            return {"Type": "volume", **shared, **_drop_empty(VolumeOptions=_volume_options(mount))}
         case MountKind.IMAGE:
-            options = _given(Subpath=mount.image_subpath)
-            return {"Type": "image", **shared, **_given(ImageOptions=options)}
+            options = _drop_empty(Subpath=mount.image_subpath)
+            return {"Type": "image", **shared, **_drop_empty(ImageOptions=options)}
         case MountKind.TMPFS | MountKind.NPIPE | MountKind.CLUSTER:
             raise AssertionError(f"{mount.kind} is refused or mapped elsewhere")
         case _:
@@ -454,8 +454,8 @@ def _bind_options(mount: Mount, api: ApiVersion) -> Fields:
     makes_source = bind is None or bind.create_host_path
     create = makes_source and api >= SINCE_CREATE_MOUNTPOINT
     if bind is None:
-        return _given(CreateMountpoint=create or None)
-    return _given(
+        return _drop_empty(CreateMountpoint=create or None)
+    return _drop_empty(
         Propagation=bind.propagation,
         CreateMountpoint=create or None,
         NonRecursive=bind.recursive == "disabled" or None,
@@ -468,7 +468,9 @@ def _volume_options(mount: Mount) -> Fields:
     volume = mount.volume
     if volume is None:
         return {}
-    return _given(NoCopy=volume.nocopy or None, Subpath=volume.subpath, Labels=dict(volume.labels))
+    return _drop_empty(
+        NoCopy=volume.nocopy or None, Subpath=volume.subpath, Labels=dict(volume.labels)
+    )
 
 
 # ---- the network ---------------------------------------------------------------------------------
@@ -477,7 +479,7 @@ def _volume_options(mount: Mount) -> Fields:
 def _add_network(body: Fields, host: Fields, network: ContainerNetwork, api: ApiVersion) -> None:
     host["NetworkMode"] = network.name
     endpoint: Fields = {}
-    ipam = _given(IPv4Address=network.ipv4_address, IPv6Address=network.ipv6_address)
+    ipam = _drop_empty(IPv4Address=network.ipv4_address, IPv6Address=network.ipv6_address)
     if ipam:
         endpoint["IPAMConfig"] = ipam
     if network.mac_address:
@@ -494,7 +496,7 @@ def _add_network(body: Fields, host: Fields, network: ContainerNetwork, api: Api
         host["PortBindings"] = bindings
 
 
-# ---- what cannot be said -------------------------------------------------------------------------
+# ---- unsupported settings
 
 
 def is_legacy_bind(mount: Mount, api: ApiVersion) -> bool:
@@ -518,9 +520,9 @@ def problems(request: ContainerRequest, api: ApiVersion) -> Iterator[str]:
     for label in sorted(LABELS & {name for name, _ in spec.labels}):
         yield f"the label {label} is reserved for dray"
     if spec.annotations and api < SINCE_ANNOTATIONS:
-        yield _too_old("annotations", SINCE_ANNOTATIONS, api)
+        yield _describe_old_api("annotations", SINCE_ANNOTATIONS, api)
     if any("=" in device.source for device in spec.devices) and api < SINCE_1_44:
-        yield _too_old("a CDI device", SINCE_1_44, api)
+        yield _describe_old_api("a CDI device", SINCE_1_44, api)
     written = {target for _, target in request.files}
     for file in (*spec.configs, *spec.secrets):
         if file.target not in written:
@@ -533,7 +535,7 @@ def problems(request: ContainerRequest, api: ApiVersion) -> Iterator[str]:
     yield from _target_problems(request)
 
 
-def _too_old(what: str, since: ApiVersion, api: ApiVersion) -> str:
+def _describe_old_api(what: str, since: ApiVersion, api: ApiVersion) -> str:
     needed, spoken = (f"{major}.{minor}" for major, minor in (since, api))
     return f"{what} needs Docker Engine API {needed}, this engine speaks {spoken}"
 
@@ -546,7 +548,7 @@ def _healthcheck_problems(check: Healthcheck | None, api: ApiVersion) -> Iterato
     if check.kind is HealthcheckKind.EXEC and not check.command:
         yield "the health check has no command"
     if check.start_interval_s is not None and api < SINCE_1_44:
-        yield _too_old("the health check's start_interval", SINCE_1_44, api)
+        yield _describe_old_api("the health check's start_interval", SINCE_1_44, api)
 
 
 def _security_problems(security: Security) -> Iterator[str]:
@@ -594,7 +596,7 @@ def _mount_problems(mount: Mount, api: ApiVersion) -> Iterator[str]:
             yield from _bind_problems(mount, api)
         case MountKind.VOLUME:
             if mount.volume is not None and mount.volume.subpath and api < SINCE_VOLUME_SUBPATH:
-                yield _too_old("subpath", SINCE_VOLUME_SUBPATH, api)
+                yield _describe_old_api("subpath", SINCE_VOLUME_SUBPATH, api)
             if mount.volume is not None and mount.volume.labels and mount.source:
                 yield "labels are only possible for anonymous volumes"
             if mount.volume is not None and mount.volume.subpath and mount.bind is not None:
@@ -604,7 +606,7 @@ def _mount_problems(mount: Mount, api: ApiVersion) -> Iterator[str]:
                 yield "a tmpfs has no source and no consistency"
         case MountKind.IMAGE:
             if api < SINCE_IMAGE_MOUNT:
-                yield _too_old("an image mount", SINCE_IMAGE_MOUNT, api)
+                yield _describe_old_api("an image mount", SINCE_IMAGE_MOUNT, api)
         case MountKind.NPIPE | MountKind.CLUSTER:
             pass
         case _:
@@ -626,7 +628,7 @@ def _bind_problems(mount: Mount, api: ApiVersion) -> Iterator[str]:
     if recursive not in _RECURSIVE:
         yield f"recursive is {recursive!r}"
     if recursive in ("writable", "readonly") and api < SINCE_1_44:
-        yield _too_old(f"recursive: {recursive}", SINCE_1_44, api)
+        yield _describe_old_api(f"recursive: {recursive}", SINCE_1_44, api)
     if not is_legacy_bind(mount, api):
         return
     if ":" in mount.source or ":" in mount.target:

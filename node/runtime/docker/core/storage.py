@@ -1,4 +1,4 @@
-"""Converts what the Docker Engine says of its images, volumes and disk. Pure."""
+"""Converts the Docker Engine's image, volume and disk usage listings into a storage report."""
 
 from __future__ import annotations
 
@@ -38,28 +38,30 @@ def storage_from(
         counts[container.get("ImageID") or ""] += 1
         for mount in container.get("Mounts") or ():
             if mount.get("Type") == "volume":
-                users[mount.get("Name") or ""].append(_name(container))
-    shared = {each["Id"]: each.get("SharedSize", -1) for each in usage.get("Images") or ()}
+                users[mount.get("Name") or ""].append(_user_name(container))
+    shared = {image["Id"]: image.get("SharedSize", -1) for image in usage.get("Images") or ()}
     sizes = {
-        each["Name"]: (each.get("UsageData") or {}).get("Size", -1)
-        for each in usage.get("Volumes") or ()
+        volume["Name"]: (volume.get("UsageData") or {}).get("Size", -1)
+        for volume in usage.get("Volumes") or ()
     }
     cache = usage.get("BuildCache")
     return StorageAnswer(
         tuple(
             StoredImage(
-                each["Id"],
-                _names(each.get("RepoTags")),
-                _names(each.get("RepoDigests")),
-                int(each.get("Size") or 0),
-                _known(shared.get(each["Id"], -1)),
-                float(each.get("Created") or 0),
-                counts[each["Id"]],
+                image["Id"],
+                _real_names(image.get("RepoTags")),
+                _real_names(image.get("RepoDigests")),
+                int(image.get("Size") or 0),
+                _size_or_none(shared.get(image["Id"], -1)),
+                float(image.get("Created") or 0),
+                counts[image["Id"]],
             )
-            for each in images
+            for image in images
         ),
-        tuple(_volume(each, sizes, users[each["Name"]]) for each in with_added_labels(volumes)),
-        None if "BuildCache" not in usage else sum(int(each["Size"]) for each in cache or ()),
+        tuple(
+            _volume(volume, sizes, users[volume["Name"]]) for volume in with_added_labels(volumes)
+        ),
+        None if "BuildCache" not in usage else sum(int(entry["Size"]) for entry in cache or ()),
     )
 
 
@@ -72,12 +74,12 @@ def _volume(data: Answer, sizes: Mapping[str, int], users: list[str]) -> StoredV
         labels.get(LABEL_VOLUME_PROJECT, ""),
         labels.get(LABEL_VOLUME_KEY, ""),
         volume.created_unix_s,
-        _known(sizes.get(volume.name, -1)),
+        _size_or_none(sizes.get(volume.name, -1)),
         tuple(sorted(users)[:USERS_MAX]),
     )
 
 
-def _name(container: Answer) -> str:
+def _user_name(container: Answer) -> str:
     """Return the slot of a task's container, or the name of any other one."""
     labels = container.get("Labels") or {}
     if project := labels.get(LABEL_PROJECT):
@@ -85,9 +87,9 @@ def _name(container: Answer) -> str:
     return str((container.get("Names") or ("",))[0]).removeprefix("/")
 
 
-def _names(found: Iterable[str] | None) -> tuple[str, ...]:
-    return tuple(sorted(each for each in found or () if _NO_NAME not in each))
+def _real_names(names: Iterable[str] | None) -> tuple[str, ...]:
+    return tuple(sorted(name for name in names or () if _NO_NAME not in name))
 
 
-def _known(size: int) -> int | None:
+def _size_or_none(size: int) -> int | None:
     return None if size < 0 else size
