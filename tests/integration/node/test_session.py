@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import itertools
 import random
+import tarfile
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -37,6 +38,7 @@ from dray.names import NodeId, SchedulerId, id_text
 from dray.node.agent.agent import Agent, AgentParts, AgentSettings
 from dray.node.agent.disk.data_folder import Disk
 from dray.node.agent.faults import Faults
+from dray.node.agent.session import relays as relay_module
 from dray.node.agent.session.relays import RelayParts, Relays
 from dray.node.agent.session.reports import Reports
 from dray.node.agent.session.stream import Session, SessionParts, SessionSettings
@@ -54,7 +56,7 @@ from dray.scheduler.nodes.core.assignment_push import assignment_push
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.interface import Delete, Put
-from dray.views import ImageFetch, UsageHistory, UsageQuery
+from dray.views import CopyOptions, ImageFetch, TaskTarget, UsageHistory, UsageQuery
 from tests.builders import CLUSTER_ID, a_key, a_record, a_service, a_slot, a_task, task_id
 from tests.integration.node.test_streams import EPOCH, Cluster, listening, term
 from tests.lab.wait import until
@@ -356,6 +358,60 @@ async def test_the_leader_has_a_node_fetch_an_image(tmp_path: Path, engine: Fake
         with pytest.raises(NotFound, match="not found") as caught:
             await fetch("web:3")
         assert caught.value.context == {"image": "web:3"}
+
+
+async def test_the_leader_knows_when_anonymous_volumes_were_used(tmp_path, engine) -> None:
+    """The node reports them with their slot, as soon as its container runs."""
+    engine.image_volumes["web:1"] = ("/data",)
+    async with (
+        scheduler() as (cluster, address),
+        daemon(tmp_path / "n", engine, (address,)) as node,
+    ):
+        await until(lambda: node.session.connection is not None)
+        await assign(cluster, node, 1)
+
+        def reported():
+            nodes = cluster.streams.observations.observed().nodes
+            return nodes[node.session.identity.node_id].anonymous_volumes
+
+        await until(lambda: any(reported().values()))
+        (container,) = engine.containers.values()
+        assert reported() == {a_slot(1): container.started_unix_s}
+
+
+async def test_a_copy_reaches_the_engine_when_it_is_complete(tmp_path, engine, monkeypatch) -> None:
+    """The engine removes the old file first, so it must not see the start of an upload alone."""
+    events = []
+    write_archive, receive = FakeRuntime.write_archive, relay_module._Relay._archive
+
+    async def write(*arguments):
+        events.append("unpacking")
+        await write_archive(*arguments)
+
+    async def archive(relay):
+        async for chunk in receive(relay):
+            yield chunk
+        events.append("received")
+
+    monkeypatch.setattr(FakeRuntime, "write_archive", write)
+    monkeypatch.setattr(relay_module._Relay, "_archive", archive)
+    entry = tarfile.TarInfo("note")
+    entry.size = 3
+    async with (
+        scheduler() as (cluster, address),
+        daemon(tmp_path / "n", engine, (address,)) as node,
+    ):
+        await until(lambda: node.session.connection is not None)
+        await assign(cluster, node, 1)
+        await until(lambda: attempt_state(cluster, 1) is AttemptState.RUNNING)
+        request = OpenRelay(copy_to=CopyOptions(TaskTarget(task_id=task_id(1)), "/root"))
+        async with cluster.service.relays.open(node.session.identity.node_id, request) as relay:
+            await relay.send(entry.tobuf())
+            await relay.send(b"new".ljust(1536, b"\0"))
+            await relay.end_input()
+            assert [message async for message in relay.output()] == []
+    (container,) = engine.containers.values()
+    assert (events, container.files["/root/note"]) == (["received", "unpacking"], b"new")
 
 
 async def test_the_leader_asks_a_node_for_its_last_hour(tmp_path: Path, engine: FakeEngine) -> None:
