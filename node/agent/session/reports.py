@@ -217,6 +217,7 @@ class Reports:
         while True:
             cluster_id = self._agent.cluster_id
             assert cluster_id is not None
+            number = self._agent.volumes_changed.number  # first, or a change meanwhile is missed
             try:
                 volumes = await self._runtime.volumes((LABEL_VOLUME_CLUSTER, cluster_id))
             except (Unavailable, DeadlineExceeded):
@@ -224,7 +225,6 @@ class Reports:
             if volumes is not None and volumes != sent:
                 await send(VolumeReport(True, tuple(map(_node_volume, volumes))))
                 sent = volumes
-            number = self._agent.volumes_changed.number
             try:
                 async with asyncio.timeout(VOLUMES_EVERY_S):
                     await self._agent.volumes_changed.wait(number)
