@@ -556,6 +556,7 @@ class Agent:
             for state in self.tasks.states.values()
             if state.state is AttemptState.RUNNING
             and running.get(state.container_id) is state.health
+            and state.container_id not in self.tasks.paused
         )
 
     def _add_unknown(self, state: TaskState) -> None:
@@ -603,6 +604,10 @@ class Agent:
                 found = await self._parts.runtime.inspect(event.container_id)
                 if found is not None:
                     self._see_health(found)
+            elif event.kind is RuntimeEventKind.PAUSE_CHANGED:
+                found = await self._parts.runtime.inspect(event.container_id)
+                is_paused = found is not None and found.state is ContainerState.PAUSED
+                self.tasks.set_paused(event.container_id, is_paused=is_paused)
         except (Unavailable, DeadlineExceeded):
             return  # RECONNECTED follows
         except PeerMisbehaved as error:
@@ -635,6 +640,8 @@ class Agent:
         others = await self._parts.runtime.containers(self.cluster_id, but=self._unchanged(running))
         for container in self._ours(others):
             self._see_health(container)
+            is_paused = container.state is ContainerState.PAUSED
+            self.tasks.set_paused(container.container_id, is_paused=is_paused)
             identity = container.identity
             assert identity is not None, container
             kept = self.tasks.states.get(identity.task_id)
@@ -663,7 +670,7 @@ class Agent:
             self._wake(known[container_id].task_id)  # its runner inspects the container again
         is_news = (
             running.keys() - known.keys() - self._ignored
-            or running.keys() & self._ended.keys()
+            or running.keys() & (self._ended.keys() | self.tasks.paused)
             or any(
                 each.health is not running.get(container_id, each.health)
                 for container_id, each in known.items()
@@ -716,7 +723,8 @@ class Agent:
         if not is_served(state):
             return state if is_returning(state) else None
         if state.container_id not in self._ended:
-            return state
+            is_paused = state.container_id in self.tasks.paused
+            return replace(state, health=Health.STARTING) if is_paused else state
         returns = self._ended[state.container_id] and state.state is AttemptState.RUNNING
         return replace(state, health=Health.STARTING) if returns else None
 

@@ -282,6 +282,8 @@ class RuntimeEventKind(enum.Enum):
     REMOVED = 6
     RECONNECTED = 7
     """Events were lost, for instance with the connection: all containers must be inspected."""
+    PAUSE_CHANGED = 8
+    """It was paused or unpaused."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -173,7 +173,7 @@ def _adopt_live_container(
 ) -> TaskState:
     """Return the state updated from the container of its attempt, which has not ended."""
     state = replace(state, container_id=container.container_id)
-    if container.health is not Health.NONE:
+    if container.health is not Health.NONE and container.state is not ContainerState.PAUSED:
         return step(state, HealthSeen(container.health, container.check_failure), rules, now)
     return state
 

@@ -69,7 +69,7 @@ class Signal:
 
 @dataclass(frozen=True, slots=True)
 class Correction:
-    """The health and reason to report for a running task whose container is known to be dead."""
+    """The health and reason to report for a running task whose container is dead or paused."""
 
     health: Health
     reason: str
@@ -114,6 +114,8 @@ class TaskTable:
         self._held: dict[TaskId, _HeldReport] = {}
         self.corrections: Mapping[str, Correction] = {}
         """By container id; set by `correct`."""
+        self.paused: frozenset[str] = frozenset()
+        """The ids of containers that somebody has paused; set by `set_paused`."""
         self._persisted: dict[TaskId, AttemptReport] = {}
         self._persisted_number = -1
         self._writing = asyncio.Lock()
@@ -183,6 +185,14 @@ class TaskTable:
         state = self._states[task_id]
         if state.state is AttemptState.PENDING and state.reason != reason:
             self._states[task_id] = replace(state, reason=reason[:REASON_LENGTH_MAX])
+            self.changed.send()
+
+    def set_paused(self, container_id: str, *, is_paused: bool) -> None:
+        """Note whether a container is paused, which is reported but never stored."""
+        if is_paused != (container_id in self.paused):
+            known = {state.container_id for state in self._states.values()}
+            self.paused = (self.paused ^ {container_id}) & known
+            self._update_reports()
             self.changed.send()
 
     def correct(self, corrections: Mapping[str, Correction]) -> None:
@@ -324,6 +334,11 @@ class TaskTable:
         """Return a task's report, which is never ahead of the persisted state."""
         held, state = self._held.get(task_id), entry.state
         correction = self.corrections.get(state.container_id)
+        if correction is None and state.container_id in self.paused:
+            reason = (
+                f"its container is paused; run `docker unpause {state.container_id[:12]}` there"
+            )
+            correction = Correction(Health.UNHEALTHY, reason)
         if correction is not None and state.state is AttemptState.RUNNING:
             return replace(entry.report, health=correction.health, reason=correction.reason)
         if held is None or state.is_done or not state.is_wanted:

@@ -268,6 +268,12 @@ class FakeEngine:
         container.health, container.check_failure = health, why
         self.emit(RuntimeEventKind.HEALTH, container)
 
+    def set_paused(self, container_id: str, *, is_paused: bool) -> None:
+        """Pause or unpause a container, as `docker pause` does."""
+        container = self.containers[container_id]
+        container.state = ContainerState.PAUSED if is_paused else ContainerState.RUNNING
+        self.emit(RuntimeEventKind.PAUSE_CHANGED, container)
+
     def write_log(self, container_id: str, origin: LogStream, line: bytes) -> None:
         """Add a line to a container's log."""
         log = self.containers[container_id].log

@@ -46,6 +46,8 @@ EVENT_ACTIONS: Final[Mapping[str, RuntimeEventKind]] = {
     "oom": RuntimeEventKind.OOM,
     "health_status": RuntimeEventKind.HEALTH,
     "destroy": RuntimeEventKind.REMOVED,
+    "pause": RuntimeEventKind.PAUSE_CHANGED,
+    "unpause": RuntimeEventKind.PAUSE_CHANGED,
 }
 
 _STATES: Final[Mapping[str, ContainerState]] = {
@@ -133,7 +135,7 @@ def _health(told: Answer) -> tuple[Health, str]:
     if not ran:
         return Health.STARTING, ""  # no check has run yet
     exit_code, output = ran[-1].get("ExitCode", -1), str(ran[-1].get("Output") or "")
-    if len(ran) < len(results) and exit_code == 0:
+    if exit_code == 0:  # also after `docker pause`, which marks it unhealthy until the next check
         return Health.HEALTHY, ""
     return Health.UNHEALTHY, check_failure(exit_code, output)
 
@@ -143,6 +145,8 @@ def health_from_list(entry: Answer) -> Health:
 
     It is only part of a text there: "Up 2 hours (healthy)".
     """
+    if entry.get("State") == "paused":  # differs from its task's health, so it gets inspected
+        return Health.UNHEALTHY
     found = _HEALTH_IN_STATUS.search(str(entry.get("Status", "")))
     return Health.NONE if found is None else _HEALTH[found[1]]
 

@@ -868,3 +868,24 @@ async def test_what_was_made_ahead_goes_when_somebody_restarts_a_container(rig: 
                 await rig.engine.change()
         assert (await rig.reached(S.RUNNING)).container_id == report.container_id
         await rig.published(1)
+
+
+async def test_a_paused_container_is_reported_and_left_alone(rig: FakeRig) -> None:
+    """Docker calls it unhealthy, even just after the pause; a restarted daemon keeps it too."""
+    async with rig.daemon():
+        await rig.assign(a_task(1))
+        container_id = (await rig.reached(S.RUNNING)).container_id
+        rig.engine.containers[container_id].health = Health.UNHEALTHY
+        rig.engine.set_paused(container_id, is_paused=True)
+        report = await rig.reason()
+        assert (report.health, "docker unpause" in report.reason) == (Health.UNHEALTHY, True)
+        await rig.published(1)
+        async with asyncio.timeout(rig.wait_s):  # peers use it only as a last resort
+            services, key = rig.discovery.services, ServiceKey("shop", "web")
+            while services[key].endpoints[0].health is not Health.STARTING:
+                await rig.discovery.changed.wait(rig.discovery.changed.number)
+    async with rig.daemon():
+        assert "docker unpause" in (await rig.reason()).reason
+        rig.engine.set_paused(container_id, is_paused=False)
+        await rig.until(lambda: not rig.report().reason, "it is no longer paused")
+        assert (rig.report().state, rig.report().container_id) == (S.RUNNING, container_id)

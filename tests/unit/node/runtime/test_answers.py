@@ -76,8 +76,17 @@ AWAY = 'connection error: desc = "transport: Error while dialing": unavailable'
         ([(0, ""), (-1, "Health check exceeded timeout (2s)")], Health.UNHEALTHY),
         ([(-1, "OCI runtime exec failed: exec: wget: not found: unknown")], Health.UNHEALTHY),
         ([], Health.UNHEALTHY),
+        ([(0, "")], Health.HEALTHY),
     ],
-    ids=["away", "ill before", "away for long", "too slow", "no such command", "not said"],
+    ids=[
+        "away",
+        "ill before",
+        "away for long",
+        "too slow",
+        "no such command",
+        "not said",
+        "paused",
+    ],
 )
 def test_checks_that_the_engine_could_not_run_say_nothing(
     results: list[tuple[int, str]], health: Health
@@ -159,6 +168,8 @@ def test_times_keep_their_nanoseconds(text: str, unix_ns: int | None) -> None:
         ("oom", RuntimeEventKind.OOM),
         ("health_status: unhealthy", RuntimeEventKind.HEALTH),
         ("destroy", RuntimeEventKind.REMOVED),
+        ("pause", RuntimeEventKind.PAUSE_CHANGED),
+        ("unpause", RuntimeEventKind.PAUSE_CHANGED),
         ("exec_create: sh", None),
         ("attach", None),
     ],
