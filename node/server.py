@@ -275,7 +275,7 @@ class _Node:
             staying=Staying(settings.run_dir / "names", BRIDGE_PORTS),
         )
         self._agent = _agent(
-            settings, base, identity, self._network, self._gossip, self, self._peer_image
+            settings, base, identity, self._network, self._gossip, self, self._peer_image, self._dns
         )
         self._machine = _machine(
             settings, base, lambda: self._agent.container_ids, lambda: self._agent.tasks.states
@@ -544,6 +544,7 @@ def _agent(
     discovery: Discovery,
     source: ContentSource,
     peer: PeerImage | None = None,
+    dns: NodeDns | None = None,
 ) -> Agent:
     contents = ContentFiles(
         source,
@@ -562,6 +563,7 @@ def _agent(
         docker_sockets=DockerSockets(engine, settings.run_dir),
         guard=Guard(settings.run_dir / "singletons"),
         peer_image=peer,
+        wait_for_dns=None if dns is None else dns.wait_for_handover,
     )
     return Agent(
         AgentSettings(identity.node_id, settings.name, settings.advertise, settings.restart_wait_s),

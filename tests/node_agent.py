@@ -115,6 +115,9 @@ class Rig:
         self.agent: Agent
         self.running: asyncio.Task[None]
 
+    async def wait_for_dns(self) -> None:
+        """Return at once, unless a test replaces it."""
+
     def disk(self) -> Disk:
         """Return the disk of a new daemon."""
         return Disk(self.folder)
@@ -128,6 +131,7 @@ class Rig:
             *(SystemClock(), log),
             emulated=lambda: self.emulated,
             guard=self.guard,
+            wait_for_dns=self.wait_for_dns,
         )
         settings = AgentSettings(NODE, "n1", "127.0.0.1", self.restart_wait_s)
         return Agent(settings, parts)

@@ -127,6 +127,8 @@ class AgentParts:
     guard: SingletonGuard = field(default_factory=NoGuard)
     peer_image: PeerImage | None = None
     """None: no image is copied from other nodes."""
+    wait_for_dns: Callable[[], Awaitable[None]] | None = None
+    """Returns once the node's DNS server can answer a new task; None: it always can."""
 
 
 class Agent:
@@ -391,6 +393,8 @@ class Agent:
 
     async def may_run(self, work: Work) -> bool:
         """Return whether a container may start now; a singleton's is guarded from then on."""
+        if work.attempt == 1 and self._parts.wait_for_dns is not None:  # a restart is no new client
+            await self._parts.wait_for_dns()
         return not work.entry.singleton or await self.singletons.guarded(work.task.task_id)
 
     def has_lapsed(self, task_id: TaskId) -> bool:

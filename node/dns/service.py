@@ -13,6 +13,7 @@ is missing while a restarted daemon's gossip and agent are still loading.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 from collections.abc import Mapping
 from pathlib import Path
@@ -45,6 +46,7 @@ QUESTIONS_MAX: Final = 64  # explanations that are waited for
 READ_BYTES_MAX: Final = 2**20
 WELL_AFTER_S: Final = 10.0  # after this much uptime the restart backoff is reset
 LEARN_MAX_S: Final = 10.0  # to catch up with a predecessor; data still missing is then dropped
+HANDOVER_TIMEOUT_S: Final = 20.0  # a server that cannot start holds up no task for longer
 LEARN_LOOK_S: Final = 0.05
 PAUSE_S: Final = 0.1
 PAUSE_MAX_S: Final = 5.0
@@ -80,6 +82,7 @@ class NodeDns:
         self._resolv_conf = resolv_conf
         self._staying = staying
         self._predecessor: Predecessor | None = None
+        self._no_predecessor = asyncio.Event()
         self._clients: dict[str, Asker] = {}
         self._faults: dict[str, Fault] = {}
         self._counts = ServerCounts()
@@ -106,6 +109,12 @@ class NodeDns:
         self._clients = dict(clients)
         if self._to_server is not None:
             self._to_server.write(frame(Kind.CLIENTS, self._clients))
+
+    async def wait_for_handover(self) -> None:
+        """Wait until a previous daemon's server is replaced: it fails queries of new containers."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(HANDOVER_TIMEOUT_S):
+                await self._no_predecessor.wait()
 
     async def explain(self, query: DnsQuery) -> DnsAnswer:
         """Return the server's response to a query, and the reasons for it.
@@ -172,16 +181,19 @@ class NodeDns:
             if before is not None and {*listen} == {*before.bound.addresses()}:
                 self._log.info("the last daemon's name server goes on until there is a new one")
                 self._predecessor = before
+                self._no_predecessor.clear()
                 return before.bound
             if before is not None:
                 before.bound.close()
                 before.close()
+        self._no_predecessor.set()
         return bind_all(listen, self._config.sockets_per_address)
 
     def _release_predecessor(self) -> None:
         if self._predecessor is not None:
             self._predecessor.close()
             self._predecessor = None
+        self._no_predecessor.set()
 
     # ---- one process
 

@@ -16,7 +16,14 @@ import dns.message
 import psutil
 import pytest
 
-from tests.dns_world import query_bytes, texts
+from dray.addresses import HostPort
+from dray.clock import SystemClock
+from dray.log import get_logger
+from dray.node.dns import service as dns_service
+from dray.node.dns.core.config import ServerConfig
+from dray.node.dns.core.zone import ZoneConfig
+from tests.dns_world import HOME, RANGES, World, an_asker, node_id, query_bytes, texts
+from tests.integration.dns.test_service import Source
 
 HOST = "127.0.86.1"
 PORT = 5_386
@@ -189,3 +196,31 @@ async def test_one_that_hangs_is_replaced(folder: Path) -> None:
     daemon.kill()
     await daemon.communicate()
     await gone(second)
+
+
+async def test_waiting_for_the_handover_ends_when_the_new_server_answers(folder, monkeypatch):
+    """A client of the old server has exited meanwhile, so the new one waits for it in vain."""
+    monkeypatch.setattr(dns_service, "LEARN_MAX_S", 0.5)
+    monkeypatch.setattr(dns_service, "HANDOVER_TIMEOUT_S", LIMIT_S)
+    daemon, first = await a_daemon(folder, 1)
+    daemon.kill()
+    await daemon.communicate()
+    world = World()
+    world.web(2)
+    service = dns_service.NodeDns(
+        ServerConfig(ZoneConfig(node_id(HOME), RANGES), (HostPort(HOST, PORT),)),
+        Source(world),
+        clock=SystemClock(),
+        log=get_logger("dns"),
+        resolv_conf=Path("/nowhere"),
+        staying=dns_service.Staying(folder / "run" / "names", folder / "clients"),
+    )
+    service.set_clients({"127.0.86.12": an_asker("shop")})
+    running = asyncio.create_task(service.run())
+    await service.wait_for_handover()
+    second = service.process_id
+    await leave(folder)
+    running.cancel()
+    await asyncio.wait({running})
+    assert second not in (None, first)
+    await gone(first, second)

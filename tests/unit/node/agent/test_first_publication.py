@@ -38,3 +38,21 @@ async def test_stored_endpoints_are_a_last_resort_while_the_engine_is_away(
         rig.engine.come_back()
         while healths(rig) != [Health.NONE]:
             await rig.discovery.changed.wait(rig.discovery.changed.number)
+
+
+async def test_a_new_task_starts_only_when_the_dns_server_can_answer_it(tmp_path, monkeypatch):
+    """The server of the previous daemon does not know its address, and would fail its queries."""
+    rig = await asyncio.to_thread(FakeRig, tmp_path / "node")
+    asked, handed_over = asyncio.Event(), asyncio.Event()
+
+    async def wait_for_dns():
+        asked.set()
+        await handed_over.wait()
+
+    monkeypatch.setattr(rig, "wait_for_dns", wait_for_dns)
+    async with rig.daemon(), asyncio.timeout(rig.wait_s):
+        await rig.assign(a_task(1))
+        await asked.wait()
+        assert not any(container.is_running for container in rig.engine.containers.values())
+        handed_over.set()
+        await rig.reached(AttemptState.RUNNING)
