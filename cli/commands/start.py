@@ -33,6 +33,7 @@ async def _start(
 ) -> ExitCode:
     from dray.cli.commands.stop import chosen_services, scale
     from dray.cli.connection import connected
+    from dray.cli.wait.converged import Progress, wait_for
     from dray.model import JOB_KINDS, ServiceModeKind
 
     async with connected(context) as client:
@@ -58,7 +59,18 @@ async def _start(
             for name in (name for name, number in before.items() if number and name not in stopped):
                 hint = f"`dray start {project}/{name}` starts it"
                 context.warn(f"{name} stays stopped: the last `dray stop` did not name it; {hint}")
-        return await scale(client, context, given, project, wanted)
+        status = await scale(client, context, given, project, wanted)
+        # Exit code 0 says that they run, also of services that were not stopped.
+        active = {
+            name: service.record.revision
+            for name, service in found.items()
+            if service.record.spec.mode.kind is ServiceModeKind.REPLICATED
+            and not service.record.spec.is_stopped
+            and not service.is_converged
+        }
+        if status or given.detach or not active:
+            return status
+        return await wait_for(client, context, project, Progress(active), given.timeout)
 
 
 def _last_stopped(off: Iterable[ServiceRecord]) -> set[str]:

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
 
-__all__ = ["Outcome", "Progress", "Standing", "finish", "has_ended", "until_ended"]
+__all__ = ["Outcome", "Progress", "Standing", "finish", "has_ended", "until_ended", "wait_for"]
 
 PORTS_SHOWN_MAX: Final = 5  # of one service in its line
 PROBLEMS_SHOWN_MAX: Final = 3  # of one service when the wait is over
@@ -437,12 +437,13 @@ async def finish(
     if given.detach or not wanted:
         return ExitCode.CONVERGED
     progress = Progress(wanted, is_promotion=is_promotion)
-    return await _wait(client, context, project, progress, given.timeout)
+    return await wait_for(client, context, project, progress, given.timeout)
 
 
-async def _wait(
+async def wait_for(
     client: Client, context: Context, project: str, progress: Progress, limit_s: float
 ) -> ExitCode:
+    """Show the progress of services until they converge, fail or time out."""
     from dray.cli.screen.progress import shown_progress
     from dray.cli.wait.last_words import last_words
 

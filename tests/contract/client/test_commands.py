@@ -94,7 +94,7 @@ async def test_stopped_services_come_back_with_their_replicas() -> None:
         assert (found["web"], found["spare"]) == (3, 0)
         assert (await typed(made, "start", "shop/spare", "-d"))[0] == 0
         assert (await replicas())["spare"] == 1
-        status, _, err = await typed(made, "start", "shop/web")
+        status, _, err = await typed(made, "start", "shop/web", "-d")
         assert (status, err) == (0, "dray: nothing to start\n")
         assert "there is no service shop/nope" in (await typed(made, "stop", "shop/nope"))[2]
 
@@ -333,6 +333,17 @@ async def test_a_stop_remembers_a_task_that_a_failover_left_behind(
         await cut_off(made, replaced={a_key("web"): (replace(past, is_replaced=True),)})
         for _ in range(2):
             assert (await typed(made, "stop", "shop/web"))[0] == expected
+
+
+async def test_a_start_does_not_succeed_while_the_service_is_down() -> None:
+    """There is nothing to start, but a script that goes on would find no service."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(project_of(a_service("web")))
+        await made.assign({1: [a_task(1, a_slot(1))]})
+        made.report(running(a_task(1)))
+        await cut_off(made)
+        assert (await typed(made, "start", "shop/web", "--timeout", "1"))[0] == ExitCode.TIMED_OUT
 
 
 async def test_a_stop_of_a_project_suspends_its_schedules() -> None:
