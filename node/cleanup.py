@@ -1,7 +1,7 @@
-"""Takes everything off this machine that the node daemon has put there: for `dray leave`.
+"""Removes the node daemon's containers, network and runtime files from a host, for `dray leave`.
 
-The daemon no longer runs then. Files of the data folder are removed last, by whoever calls, so that
-a clean-up that failed can be repeated.
+The daemon has stopped by then. The caller removes the data directory last, so that a failed
+clean-up can be retried.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from dray.tls import TlsFiles
 
 __all__ = ["Former", "Remains", "clean_up", "end_containers", "find"]
 
-# Required settings, where all settings have gone already.
+# Placeholders for required settings, in case the settings were already removed.
 UNNAMED: Final = {
     "DRAY_NODE_SCHEDULER": "127.0.0.1:7400",
     "DRAY_NODE_NAME": "unnamed",
@@ -45,7 +45,7 @@ UNNAMED: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Former:
-    """What this machine is in its cluster, as the daemon's files say.
+    """This host's cluster membership, as recorded in the daemon's files.
 
     Attributes:
         node_id: Empty: the daemon never joined a cluster.
@@ -72,7 +72,7 @@ class Former:
 
 @dataclass(frozen=True, slots=True)
 class Remains:
-    """What a clean-up has done.
+    """The result of a clean-up.
 
     Attributes:
         containers: How many were removed.
@@ -114,7 +114,7 @@ def find(variables: Mapping[str, str], file: Path) -> Former:
 
 
 async def clean_up(former: Former, *, remove_volumes: bool = False) -> Remains:
-    """End and remove the cluster's containers, then the network, then what is in memory.
+    """Stop and remove the cluster's containers, then the network, then the run directory.
 
     Images stay, and volumes unless they are to go. It may be repeated.
 
@@ -122,7 +122,7 @@ async def clean_up(former: Former, *, remove_volumes: bool = False) -> Remains:
         FailedPrecondition: A daemon runs, or a container that is not the cluster's is in the way.
         DrayError: Docker or a tool of the machine failed.
     """
-    lock = await asyncio.to_thread(_lock, former.data)
+    lock = await asyncio.to_thread(_lock_data_directory, former.data)
     runtime = DockerRuntime(former.engine)
     networks = EngineNetworks(former.engine)
     try:
@@ -130,7 +130,7 @@ async def clean_up(former: Former, *, remove_volumes: bool = False) -> Remains:
         if former.cluster_id:
             cluster_id = ClusterId(former.cluster_id)
             count = await end_containers(runtime, cluster_id, Disk(former.data))
-            remains = await _volumes(runtime, cluster_id, count, remove=remove_volumes)
+            remains = await _clean_up_volumes(runtime, cluster_id, count, remove=remove_volumes)
         await networks.remove()
         await asyncio.to_thread(end_predecessor, former.run / "names")
         await asyncio.to_thread(removal.remove_all)
@@ -143,8 +143,8 @@ async def clean_up(former: Former, *, remove_volumes: bool = False) -> Remains:
     return remains
 
 
-def _lock(folder: Path) -> int:
-    """Return the descriptor that keeps a daemon from starting; -1: there is no folder."""
+def _lock_data_directory(folder: Path) -> int:
+    """Return the lock descriptor that keeps a daemon from starting; -1 without a directory."""
     if not folder.is_dir():
         return -1
     try:
@@ -175,12 +175,12 @@ async def end_containers(runtime: Runtime, cluster_id: ClusterId, disk: Disk) ->
         await end_without_agent(runtime, SystemClock(), containers, entry_of)
     except* DrayError as group:
         raise group.exceptions[0] from None
-    for each in containers:
-        await runtime.remove(each.container_id)
+    for container in containers:
+        await runtime.remove(container.container_id)
     return len(containers)
 
 
-async def _volumes(
+async def _clean_up_volumes(
     runtime: Runtime, cluster_id: ClusterId, containers: int, *, remove: bool
 ) -> Remains:
     """Count the cluster's volumes, or remove them.
@@ -188,7 +188,7 @@ async def _volumes(
     Raises:
         FailedPrecondition: One is in use.
     """
-    names = [each.name for each in await runtime.volumes((LABEL_VOLUME_CLUSTER, cluster_id))]
+    names = [volume.name for volume in await runtime.volumes((LABEL_VOLUME_CLUSTER, cluster_id))]
     if not remove:
         return Remains(containers, tuple(names))
     for name in names:

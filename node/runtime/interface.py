@@ -1,4 +1,4 @@
-"""The interface of a container runtime.
+"""Defines the container runtime interface, through which the agent uses Docker.
 
 `DockerRuntime` and `FakeRuntime` implement it; `tests/contract/runtime` runs the same tests on
 both. It knows containers, not tasks: the state machine in `node/agent/core/task.py` decides which
@@ -63,7 +63,7 @@ __all__ = [
 
 
 VOLUME_PATH: Final = "/volume"
-"""Where the container of `Runtime.open_volume` has the volume."""
+"""The path at which the container of `Runtime.open_volume` mounts the volume."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -389,7 +389,7 @@ class ExecSession(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class EngineInfo:
-    """The engine and its machine.
+    """A description of the engine and its host.
 
     Attributes:
         version: Version of Docker.
@@ -522,7 +522,7 @@ class ContainerUsage:
 
 
 class Runtime(Protocol):
-    """A container engine on this machine.
+    """A container engine on this host.
 
     Methods may run at the same time; the adapter bounds how many do.
 
@@ -536,7 +536,7 @@ class Runtime(Protocol):
         ...
 
     async def ping(self) -> None:
-        """Return when the engine has answered, which costs it far less than `info`."""
+        """Check that the engine responds; this is much cheaper than `info`."""
         ...
 
     async def pull(
@@ -695,7 +695,7 @@ class Runtime(Protocol):
     async def write_archive(
         self, container_id: str, path: str, chunks: AsyncIterator[bytes]
     ) -> None:
-        """Unpack a tar stream into a folder of the container.
+        """Unpack a tar stream into a directory of the container.
 
         Raises:
             NotFound: The container or the folder does not exist.
@@ -748,7 +748,7 @@ class Runtime(Protocol):
         ...
 
     async def remove_build_cache(self) -> int:
-        """Remove what is kept for the next build, and return its bytes."""
+        """Prune the build cache, and return the number of bytes freed."""
         ...
 
     def open_volume(self, name: str) -> AbstractAsyncContextManager[str]:

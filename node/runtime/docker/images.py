@@ -70,10 +70,10 @@ async def open_image(client: EngineClient, image_id: str) -> AsyncIterator[Async
         if stream.status >= 400:
             text = one_line(await stream.refusal())
             raise NotFound(text) if stream.status == 404 else Unavailable(text)
-        yield _pieces(stream)
+        yield _iter_body(stream)
 
 
-async def _pieces(stream: EngineStream) -> AsyncIterator[bytes]:
+async def _iter_body(stream: EngineStream) -> AsyncIterator[bytes]:
     while piece := await stream.read():
         yield piece
 

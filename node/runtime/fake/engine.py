@@ -45,7 +45,7 @@ from dray.node.runtime.listener import RECONNECTED, Listener
 __all__ = ["Call", "FakeContainer", "FakeEngine", "FakeProgram", "Files", "image_digest"]
 
 Files: TypeAlias = dict[str, bytes | None]
-"""Contents by absolute path; None is a folder."""
+"""File contents by absolute path; None is a directory."""
 
 LOG_LINES_MAX: Final = 100_000
 _NAME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
@@ -89,7 +89,7 @@ class Call(enum.Enum):
 
 
 class _Reach(enum.Enum):
-    """Whether the engine answers."""
+    """Whether the engine responds."""
 
     HERE = 1
     AWAY = 2
@@ -230,12 +230,12 @@ class FakeEngine:
         self.wake()
 
     def fall_silent(self) -> None:
-        """Stop answering; containers keep running."""
+        """Stop responding; containers keep running."""
         self._reach = _Reach.SILENT
         self.wake()
 
     def come_back(self) -> None:
-        """Answer again; without `live_restore` the containers have ended meanwhile."""
+        """Respond again; without `live_restore` the containers have exited meanwhile."""
         if not self.live_restore and self._reach is _Reach.AWAY:
             self._end_all(137)
         self._reach = _Reach.HERE
@@ -244,7 +244,7 @@ class FakeEngine:
         self.wake()
 
     def reboot(self) -> None:
-        """Restart the machine: all containers have ended, and still exist."""
+        """Reboot the host: all containers have exited, and still exist."""
         self.go_away()
         self._end_all(255)
         self.come_back()
@@ -295,7 +295,7 @@ class FakeEngine:
             ValueError: A file is malformed.
         """
         with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-            members = {each.name: each for each in files.getmembers()}
+            members = {member.name: member for member in files.getmembers()}
 
             def content(name: str) -> bytes:
                 member = members[name]
@@ -377,7 +377,7 @@ class FakeEngine:
                 return Refused(Refusal.VOLUME_MISSING, f"volume {name} is not on this node")
         if not _NAME.fullmatch(request.name):
             return Refused(Refusal.INVALID, f"Invalid container name ({request.name})")
-        if any(each.request.name == request.name for each in self.containers.values()):
+        if any(container.request.name == request.name for container in self.containers.values()):
             text = f'The container name "/{request.name}" is already in use by container'
             return Refused(Refusal.NAME_TAKEN, text, retryable=True)
         local = self.images.get(image.reference)
@@ -409,7 +409,7 @@ class FakeEngine:
         self._watch_health(container)
         if container.program.exit_code is not None:
             code = container.program.exit_code
-            self._later(container, container.program.runs_s, lambda: self._end(container, code))
+            self._schedule(container, container.program.runs_s, lambda: self._end(container, code))
         return None
 
     def _start_refusal(self, container: FakeContainer) -> Refused | None:
@@ -483,11 +483,11 @@ class FakeEngine:
     # ---- internal --------------------------------------------------------------------------------
 
     def wake(self) -> None:
-        """Wake everybody who waits for a change."""
+        """Wake all tasks that wait for a change."""
         self._changed.set()
         self._changed = asyncio.Event()
 
-    def _later(self, container: FakeContainer, delay_s: float, act: Callable[[], None]) -> None:
+    def _schedule(self, container: FakeContainer, delay_s: float, act: Callable[[], None]) -> None:
         container.timers.append(asyncio.get_running_loop().call_later(delay_s, act))
 
     def _end(self, container: FakeContainer, exit_code: int) -> None:
@@ -524,7 +524,7 @@ class FakeEngine:
             else:
                 self.set_health(container.container_id, Health.HEALTHY)
 
-        self._later(container, interval_s * tries, found)
+        self._schedule(container, interval_s * tries, found)
 
 
 def image_digest(reference: str) -> str:

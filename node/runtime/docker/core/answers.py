@@ -1,4 +1,4 @@
-"""Converts the Docker Engine's JSON answers to the values of the runtime's interface. Pure."""
+"""Parses the Docker Engine's JSON responses into the types of the runtime interface."""
 
 from __future__ import annotations
 
@@ -73,17 +73,17 @@ _NEVER: Final = "0001-01-01"  # Go's zero time
 
 
 def container_from_inspect(data: Answer) -> Container:
-    """Return a container from the answer of `GET /containers/{id}/json`."""
+    """Parse the response of `GET /containers/{id}/json`."""
     state = data["State"]
     # A status of a later engine that is not known here is derived from the process.
     running = ContainerState.RUNNING if state.get("Running") else ContainerState.EXITED
     doing = _STATES.get(state["Status"], running)
-    started_unix_s = _unix_s(state.get("StartedAt", ""))
+    started_unix_s = _parse_unix_s(state.get("StartedAt", ""))
     if doing is ContainerState.EXITED and not started_unix_s:
         # It is being removed and has never run: its exit code of 0 means nothing.
         doing = ContainerState.CREATED
     is_alive = doing in (ContainerState.RUNNING, ContainerState.PAUSED)
-    health, why = _health(state.get("Health") or {})
+    health, why = _parse_health(state.get("Health") or {})
     labels = data["Config"].get("Labels") or {}
     return Container(
         container_id=data["Id"],
@@ -96,16 +96,16 @@ def container_from_inspect(data: Answer) -> Container:
         error=state.get("Error", ""),
         pid=state.get("Pid", 0) if is_alive else 0,
         started_unix_s=started_unix_s,
-        finished_unix_s=_unix_s(state.get("FinishedAt", "")),
+        finished_unix_s=_parse_unix_s(state.get("FinishedAt", "")),
         image_digest=data.get("Image", ""),
-        ipv4_address=_address(data),
+        ipv4_address=_parse_address(data),
         check_failure=why,
-        volumes=_volumes(data),
+        volumes=_parse_volumes(data),
         has_task_volumes=LABEL_TASK_VOLUMES in labels,
     )
 
 
-def _volumes(data: Answer) -> tuple[MountedVolume, ...]:
+def _parse_volumes(data: Answer) -> tuple[MountedVolume, ...]:
     """Return a container's writable volumes. One that was requested by name is not anonymous."""
     host = data.get("HostConfig") or {}
     named = {mount.get("Source") for mount in host.get("Mounts") or ()}
@@ -121,17 +121,17 @@ def _volumes(data: Answer) -> tuple[MountedVolume, ...]:
     )
 
 
-def _health(told: Answer) -> tuple[Health, str]:
+def _parse_health(health_state: Answer) -> tuple[Health, str]:
     """Return a container's health, and how its check failed if it is unhealthy.
 
     While containerd is unreachable the engine cannot run checks, counts them as failed and reports
     all containers as unhealthy. The last check that could run counts then.
     """
-    found = _HEALTH.get(told.get("Status", ""), Health.NONE)
+    found = _HEALTH.get(health_state.get("Status", ""), Health.NONE)
     if found is not Health.UNHEALTHY:
         return found, ""
-    results = told.get("Log") or [{}]
-    ran = [each for each in results if not _UNRUN.search(str(each.get("Output", "")))]
+    results = health_state.get("Log") or [{}]
+    ran = [result for result in results if not _UNRUN.search(str(result.get("Output", "")))]
     if not ran:
         return Health.STARTING, ""  # no check has run yet
     exit_code, output = ran[-1].get("ExitCode", -1), str(ran[-1].get("Output") or "")
@@ -151,7 +151,7 @@ def health_from_list(entry: Answer) -> Health:
     return Health.NONE if found is None else _HEALTH[found[1]]
 
 
-def _address(data: Answer) -> str:
+def _parse_address(data: Answer) -> str:
     networks = (data.get("NetworkSettings") or {}).get("Networks") or {}
     for _, endpoint in sorted(networks.items()):
         if endpoint and endpoint.get("IPAddress"):
@@ -173,7 +173,7 @@ def unix_ns_from_text(text: str) -> int | None:
     return seconds * _NANOSECONDS + int((fraction or "0").ljust(9, "0"))
 
 
-def _unix_s(text: str) -> float:
+def _parse_unix_s(text: str) -> float:
     unix_ns = None if text.startswith(_NEVER) else unix_ns_from_text(text)
     return 0.0 if unix_ns is None else unix_ns / _NANOSECONDS
 
@@ -218,7 +218,7 @@ def usage_from_stats(container_id: str, data: Answer) -> ContainerUsage | None:
 
 
 def error_in(said: Answer) -> str:
-    """Return the error in a line of the answer to a pull or a load; empty: none.
+    """Return the error in a line of a pull or load response; empty if there is none.
 
     API 1.48 deprecates the field `error`.
     """
@@ -231,13 +231,13 @@ def volume_from_list(data: Answer) -> Volume:
         data["Name"],
         data["Driver"],
         string_map(data.get("Labels") or {}),
-        _unix_s(data.get("CreatedAt") or ""),
+        _parse_unix_s(data.get("CreatedAt") or ""),
         string_map(data.get("Options") or {}),
     )
 
 
 def engine_info(data: Answer) -> EngineInfo:
-    """Convert the answer of `GET /info`."""
+    """Parse the response of `GET /info`."""
     labels = (label.partition("=") for label in data.get("Labels") or ())
     return EngineInfo(
         version=data["ServerVersion"],
@@ -254,7 +254,7 @@ def engine_info(data: Answer) -> EngineInfo:
 
 
 def _is_in_containerd(data: Answer) -> bool:
-    """Return whether images are in the folder of a containerd that the engine did not start.
+    """Return whether images are stored by a containerd that the engine did not start.
 
     Docker 27 and later name its socket; a containerd that the engine started has it below `docker`,
     and its data below the engine's.
