@@ -82,7 +82,7 @@ __all__ = ["ADOPTION_WAIT_S", "Agent", "AgentParts", "AgentSettings"]
 ADOPTION_WAIT_S: Final = 3.0  # for the engine, before a new daemon publishes its stored tasks
 RESYNC_EVERY_S: Final = 30.0  # the engine's list is compared with ours: an event may be lost
 ENGINE_RETRY_S: Final = 0.5
-END_TOLD_S: Final = 0.5  # for so long the leader is told of an end, so that no round misses it
+END_TOLD_S: Final = 0.5  # how long an exit stays reported, so that no scheduling round misses it
 # How long clients go on using an endpoint after all name servers and VIP tables have dropped it:
 # the TTL of their cached answers, and connections that are being made meanwhile.
 _CLIENT_CACHE_S: Final = TTL_S + 0.5
@@ -160,7 +160,7 @@ class Agent:
             self.followed.read_out,
             Platforms(parts.runtime, parts.emulated),
             parts.docker_sockets,
-            self._keep_output,
+            self._retain_job_log,
             parts.peer_image,
         )
         self.singletons = Singletons(self.tasks, parts.guard, self.work, parts.clock, parts.log)
@@ -228,7 +228,7 @@ class Agent:
     async def take(
         self, assignment: Assignment, projects: Iterable[ProjectParts]
     ) -> NotAccepted | None:
-        """Store an assignment and carry it out; return why it was refused, or None.
+        """Store and apply an assignment; return why it was refused, or None.
 
         Raises:
             DrayError: It cannot be written to the disk; the previous one stays in force.
@@ -292,7 +292,7 @@ class Agent:
             self._wake(task_id)
 
     async def end_all(self) -> None:
-        """Stop all containers gracefully because the machine goes down; they start again with it.
+        """Stop all containers gracefully for a host shutdown; they start again after the boot.
 
         Call it while `run` runs. No attempt begins afterwards.
 
@@ -350,8 +350,8 @@ class Agent:
             self.tasks.note(task_id, reason)
             await self.tasks.changed.wait(number)
 
-    async def _keep_output(self, work: Work, container_id: str) -> None:
-        """Keep what a container of a job wrote."""
+    async def _retain_job_log(self, work: Work, container_id: str) -> None:
+        """Retain the log of a job's container."""
         slot, task_id = work.task.slot, work.task.task_id
         if self.tasks.rules(task_id).is_job or job_of_run(slot.service):
             await self.outputs.keep(slot, task_id, work.attempt, container_id)
@@ -364,12 +364,12 @@ class Agent:
             self.pulls[reference] = progress
 
     def attempt_ended(self, state: TaskState, event: Event | None = None) -> None:
-        """Find out why an attempt has ended, and tell the leader, while the next one starts."""
+        """Determine and report why an attempt ended, while the next one starts."""
         self.tasks.hold(state)
         if self._group is not None:
-            self._group.create_task(self._tell_end(state, event), name=f"end of {state.task_id}")
+            self._group.create_task(self._report_exit(state, event), name=f"end of {state.task_id}")
 
-    async def _tell_end(self, state: TaskState, event: Event | None) -> None:
+    async def _report_exit(self, state: TaskState, event: Event | None) -> None:
         reason = state.reason
         if isinstance(event, ContainerEnded):
             reason = end_reason(await self._steps.explained(state.container_id, event))
@@ -398,7 +398,7 @@ class Agent:
         return not work.entry.singleton or await self.singletons.guarded(work.task.task_id)
 
     def has_lapsed(self, task_id: TaskId) -> bool:
-        """Return whether a singleton ended because the leader was out of reach."""
+        """Return whether a singleton was killed because its lease expired."""
         return self.singletons.has_lapsed(task_id)
 
     async def withdrawn(self, service: ServiceKey) -> bool:
@@ -458,14 +458,14 @@ class Agent:
                 group.create_task(self._publish_changes(), name="publication")
                 group.create_task(self._resync(), name="resync")
                 group.create_task(self._allow_start_from_disk(), name="restart wait")
-                group.create_task(self._sleeping().run(), name="sleeping")
+                group.create_task(self._make_scale_to_zero().run(), name="sleeping")
                 group.create_task(self.removals.run(self.cluster_id), name="volumes")
                 await asyncio.get_running_loop().create_future()
             finally:
                 self._group = None
 
-    def _sleeping(self) -> Sleeping:
-        """Return what lets containers sleep that nobody connects to."""
+    def _make_scale_to_zero(self) -> Sleeping:
+        """Create the controller that scales idle containers to zero."""
         parts = self._parts
 
         def may_sleep(task_id: TaskId) -> bool:
@@ -505,10 +505,12 @@ class Agent:
     async def _adopt(self) -> None:
         """Bring the tasks' states up to date with the engine's containers."""
         assert self.cluster_id is not None
-        running = await self._retried(self._parts.runtime.running)
-        unchanged = self._unchanged(running)
+        running = await self._call_with_retry(self._parts.runtime.running)
+        unchanged = self._list_unchanged(running)
         others = partial(self._parts.runtime.containers, but=unchanged)
-        newest = newest_containers(self._ours(await self._retried(others)), self.tasks.states)
+        newest = newest_containers(
+            self._filter_task_containers(await self._call_with_retry(others)), self.tasks.states
+        )
         now = self.tasks.now()
         for task_id in {*self.tasks.states, *newest}:
             known = self.tasks.states.get(task_id)
@@ -540,7 +542,7 @@ class Agent:
         count = sum(bool(state.container_id) for state in self.tasks.states.values())
         self._parts.log.info("containers adopted", count=count)
 
-    def _ours(self, containers: Iterable[Container]) -> list[Container]:
+    def _filter_task_containers(self, containers: Iterable[Container]) -> list[Container]:
         """Return the containers that belong to tasks; log each of the others once."""
         known = {state.container_id for state in self.tasks.states.values()}
         found = []
@@ -553,7 +555,7 @@ class Agent:
                 self._parts.log.warning("container ignored", container=container.name, reason=why)
         return found
 
-    def _unchanged(self, running: Mapping[str, Health]) -> frozenset[str]:
+    def _list_unchanged(self, running: Mapping[str, Health]) -> frozenset[str]:
         """Return the containers that run with the health that their tasks' states have."""
         return frozenset(
             state.container_id
@@ -569,8 +571,8 @@ class Agent:
         if self.assigned is None or not self.is_listed(state.task_id):
             self.tasks.orphans |= {state.task_id}
 
-    async def _retried(self, ask: Callable[[ClusterId], Awaitable[_T]]) -> _T:
-        """Return the engine's answer; ask again, with growing pauses, while it is unreachable."""
+    async def _call_with_retry(self, ask: Callable[[ClusterId], Awaitable[_T]]) -> _T:
+        """Call the engine, retrying with backoff while it is unreachable."""
         assert self.cluster_id is not None
         delay_s = 0.2
         while True:
@@ -599,7 +601,7 @@ class Agent:
             if event.kind is RuntimeEventKind.RECONNECTED:
                 await self._check_all()
             elif event.kind is RuntimeEventKind.STARTED and event.container_id in self._ended:
-                del self._ended[event.container_id]  # somebody ran `docker restart`
+                del self._ended[event.container_id]  # a user ran `docker restart`
                 self._outage.clear(event.container_id)
                 self.tasks.changed.send()
                 if event.identity is not None:
@@ -607,7 +609,7 @@ class Agent:
             elif event.kind is RuntimeEventKind.HEALTH:
                 found = await self._parts.runtime.inspect(event.container_id)
                 if found is not None:
-                    self._see_health(found)
+                    self._observe_health(found)
             elif event.kind is RuntimeEventKind.PAUSE_CHANGED:
                 found = await self._parts.runtime.inspect(event.container_id)
                 is_paused = found is not None and found.state is ContainerState.PAUSED
@@ -617,7 +619,7 @@ class Agent:
         except PeerMisbehaved as error:
             self._parts.log.warning("event ignored", error=str(error))
 
-    def _see_health(self, container: Container) -> None:
+    def _observe_health(self, container: Container) -> None:
         if container.identity is None:
             return
         state = self.tasks.states.get(container.identity.task_id)
@@ -641,9 +643,11 @@ class Agent:
                 del self._ended[container_id]
                 self._outage.clear(container_id)
             self.tasks.changed.send()
-        others = await self._parts.runtime.containers(self.cluster_id, but=self._unchanged(running))
-        for container in self._ours(others):
-            self._see_health(container)
+        others = await self._parts.runtime.containers(
+            self.cluster_id, but=self._list_unchanged(running)
+        )
+        for container in self._filter_task_containers(others):
+            self._observe_health(container)
             is_paused = container.state is ContainerState.PAUSED
             self.tasks.set_paused(container.container_id, is_paused=is_paused)
             identity = container.identity
@@ -668,7 +672,7 @@ class Agent:
         """Compare the engine's list with the tasks' states; inspect only where they differ."""
         assert self.cluster_id is not None
         before = self.tasks.states.values()
-        known = {each.container_id: each for each in before if each.state is AttemptState.RUNNING}
+        known = {task.container_id: task for task in before if task.state is AttemptState.RUNNING}
         running = await self._parts.runtime.running(self.cluster_id)
         for container_id in known.keys() - running.keys():
             self._wake(known[container_id].task_id)  # its runner inspects the container again
@@ -676,8 +680,8 @@ class Agent:
             running.keys() - known.keys() - self._ignored
             or running.keys() & (self._ended.keys() | self.tasks.paused)
             or any(
-                each.health is not running.get(container_id, each.health)
-                for container_id, each in known.items()
+                task.health is not running.get(container_id, task.health)
+                for container_id, task in known.items()
             )
         )
         if is_news:
@@ -704,8 +708,12 @@ class Agent:
             return
         states = tuple(self.tasks.states.values())
         known = {state.container_id for state in states}
-        self._ended = {each: returns for each, returns in self._ended.items() if each in known}
-        serving = tuple(seen for state in states if (seen := self._as_served(state)) is not None)
+        self._ended = {
+            ended_id: returns for ended_id, returns in self._ended.items() if ended_id in known
+        }
+        serving = tuple(
+            seen for state in states if (seen := self._state_for_peers(state)) is not None
+        )
         if self.assigned is self._published and serving == self._serving:
             return
         self._published, self._serving = self.assigned, serving
@@ -719,7 +727,7 @@ class Agent:
                 discovery.publish_service(service, fact)
                 self._published_facts[service] = fact
 
-    def _as_served(self, state: TaskState) -> TaskState | None:
+    def _state_for_peers(self, state: TaskState) -> TaskState | None:
         """Return a task as peers see it; None: it has no endpoint."""
         if not self._is_adopted:  # it may have ended while no daemon ran: a last resort
             may_run = is_served(state) and not self._is_reboot
@@ -733,7 +741,7 @@ class Agent:
         return replace(state, health=Health.STARTING) if returns else None
 
     def begin(self, step: Coroutine[None, None, Event | None]) -> asyncio.Task[Event | None]:
-        """Carry out a step beside the tasks."""
+        """Run a step in the background."""
         assert self._group is not None, "a task runs"
         return self._group.create_task(step, name="ahead")
 
